@@ -22,8 +22,8 @@ trap 'rm -rf "$venv"' EXIT
 "$venv/bin/pip" install -q --disable-pip-version-check pytest
 
 (($#)) || set -- aio cache copies dedupe default_key durations event_log fast_path foreground_generators generators locks \
-    nothing_happened process refresh run run_many sessions settling stale store store_aio table typed_json \
-    unshareable_results waits
+    nothing_happened process refresh refresh_arguments run run_many sessions settling stale store store_aio table \
+    typed_json unshareable_results waits
 status=0
 for name in "$@"; do
     "$venv/bin/pytest" -q "ffi-tests/python/test_$name.py" || status=1

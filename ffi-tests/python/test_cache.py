@@ -1,6 +1,8 @@
 """Tests ``get``, ``insert`` and ``clear``, and the limits of an in-memory table."""
 
 import asyncio
+import functools
+import itertools
 import sys
 import threading
 import unittest
@@ -138,6 +140,134 @@ class DirectAccess(Sqlite, unittest.TestCase):
         self.assertRaisesRegex(Unsupported, "look_up", table.get, "k")
         self.assertRaisesRegex(Unsupported, "forget.*run", table.insert, "k", 1)
         self.assertRaisesRegex(Unsupported, "evict_scope", table.clear)
+
+
+class CacheClear(Sqlite, unittest.TestCase):
+    def test_only_this_functions_results_are_dropped(self):
+        for scope in ("load", "a long scope" * 10):
+            table = Table(completed_ttl=LONG)
+            load, other = (dedupe(table, scope=name)(lambda item: Value()) for name in (scope, "load too"))
+            calls = [(fn, item) for fn in (load, other) for item in (1, "long" * 50_000)] * 2
+            before = [fn(item) for fn, item in calls]
+            load.cache_clear()
+            self.assertEqual(
+                [fn(item) is old for (fn, item), old in zip(calls, before)], [False, False, True, True] * 2
+            )
+
+    def test_every_kind_of_function_has_it(self):
+        table, rows = Table(completed_ttl=LONG), ["old"]
+
+        class Shop:
+            @dedupe(table)
+            def method(self):
+                return rows[0]
+
+        @dedupe(table)
+        async def coroutine():
+            return rows[0]
+
+        shop, generator = Shop(), dedupe(table)(lambda: (yield rows[0]))
+        for expected in ("old", "new"):
+            rows[0] = expected
+            self.assertEqual([shop.method(), asyncio.run(coroutine()), *generator()], [expected] * 3)
+            for fn in (shop.method, coroutine, generator):
+                fn.cache_clear()
+
+    def test_running_call_and_running_renew_are_not_cached(self):
+        numbers = iter(range(10))
+
+        @dedupe(Table(completed_ttl=LONG))
+        def load():
+            if (number := next(numbers)) in (0, 2):
+                load.cache_clear()
+            return number
+
+        self.assertEqual([load(), load(), load(), load.renew(), load()], [0, 1, 1, 2, 3])
+
+    def test_store_and_empty_scope_name_the_alternative(self):
+        self.assertRaisesRegex(Unsupported, "store.*forget.*version=", dedupe(self.table())(len).cache_clear)
+        self.assertRaisesRegex(Unsupported, r"table\.clear", dedupe(Table(), scope="")(len).cache_clear)
+
+    def test_inner_cache_is_still_cleared(self):
+        for table in (Table(), self.table()):
+
+            def inner():
+                pass
+
+            inner.cache_clear = mock.Mock()
+            dedupe(table, scope="inner")(inner).cache_clear()
+            inner.cache_clear.assert_called_once()
+        dedupe(Table())(dedupe(self.table())(len)).cache_clear()
+
+
+class Eviction(Sqlite, unittest.TestCase):
+    LIMITS = ({"max_completed": 100}, {"max_completed_bytes": 1_050_000})
+
+    def test_evictions_are_counted_and_leave_no_entry_in_the_library(self):
+        for limit, options in itertools.product(self.LIMITS, ({}, {"stale_for": LONG, "renew_before": LONG})):
+            table = Table(completed_ttl=LONG, **limit)
+            for key in range(1000):
+                table.run(key, lambda: bytes(10_000), **options)
+            stats = table.stats()
+            self.assertEqual((stats.evictions + stats.completed, len(table._objects)), (1000, stats.completed))
+            self.assertIn(stats.completed, range(95, 101))
+
+    def test_full_table_keeps_exactly_its_newest_results(self):
+        table = Table(completed_ttl=LONG, max_completed=100)
+        for key in range(300):
+            table.insert(key, key) if key % 2 else table.run(key, lambda: key)
+        self.assertEqual([key for key in range(300) if table.get(key) is not None], list(range(200, 300)))
+
+    def test_refresh_in_a_full_table_evicts_nothing(self):
+        table = Table(completed_ttl=LONG, renew_before=LONG, max_completed=3)
+        for key in [*range(3)] * 2:
+            table.run(key, Value, background=False)
+        self.assertEqual((table.stats().leads, table.stats().evictions, table.stats().completed), (6, 0, 3))
+
+    def test_popular_keys_survive_a_scan_only_with_evict_by_popularity(self):
+        def by_decorator(table, work):
+            return dedupe(table)(work)
+
+        def by_run(table, work, **options):
+            return lambda key: table.run(key, lambda: work(key), **options)
+
+        callers = (by_decorator, by_run, functools.partial(by_run, timeout=PATIENCE))
+        for limit, caller, by_popularity in itertools.product(self.LIMITS, callers, (True, False)):
+            table, computed = Table(completed_ttl=LONG, evict_by_popularity=by_popularity, **limit), []
+            load = caller(table, lambda key: computed.append(key) or bytes(10_000))
+            for turn in range(10):
+                for key in [*range(10), *range(10), *(f"{turn} {number}" for number in range(120))]:
+                    load(key)
+            self.assertEqual(sum(type(key) is int for key in computed), 10 if by_popularity else 100)
+            self.assertEqual(table.stats().evictions + table.stats().completed, len(computed))
+
+    def test_refreshed_result_keeps_its_popularity(self):
+        load = dedupe(Table(completed_ttl=LONG, max_completed=20, evict_by_popularity=True))(lambda key: Value())
+        load("popular"), load("popular")
+        renewed = load.renew("popular")
+        for key in range(60):
+            load(key)
+        self.assertIs(load("popular"), renewed)
+
+    def test_evict_by_popularity_is_rejected_with_a_store_or_at_most_once(self):
+        self.assertRaisesRegex(InvalidArgument, "popularity", self.table, evict_by_popularity=True)
+        self.assertRaisesRegex(InvalidArgument, "popularity", Table, evict_by_popularity=True, at_most_once=True)
+
+    def test_forget_if_compares_the_status_and_the_bytes(self):
+        table = Table(completed_ttl=LONG)
+        table.begin("k").complete(b"token", status=200)
+        attempts = ((200, b"other"), (500, b"token"), (200, b"token"), (200, b"token"))
+        removed = [table._call("forget_if", b"k", 1, status, data, len(data)) for status, data in attempts]
+        self.assertEqual(removed, [0, 0, 1, 0])
+        self.assertRaises(Unsupported, self.table()._call, "forget_if", b"k", 1, 0, b"", 0)
+
+    def test_full_table_with_at_most_once_warns_once(self):
+        for limit in self.LIMITS:
+            table = Table(completed_ttl=LONG, at_most_once=True, **limit)
+            with self.assertLogs("onceflight") as log:
+                for key in range(300):
+                    table.run(key, lambda: bytes(10_000))
+            self.assertEqual(["at_most_once and is full" in line for line in log.output], [True])
 
 
 class Limits(unittest.TestCase):

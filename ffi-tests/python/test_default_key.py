@@ -239,8 +239,8 @@ class FailureInAnotherProcess(Sqlite, unittest.TestCase):
             raise LookupError("in the leader")
 
         # No event shows that another process waits, so this repeats until the follower has read the leader's record.
-        for head_start in (0.02 * 2**attempt for attempt in range(10)):
-            scope, followers = self.key(), []
+        for attempt in range(10):
+            scope, followers, head_start = self.key(), [], 0.02 * 2**attempt
             with mock.patch.object(run, "read", wraps=run.read) as read:
                 self.assertRaises(LookupError, dedupe(self.table(), scope=scope, **options)(lead), "tea")
                 with self.assertRaises(Exception) as raised:

@@ -1,13 +1,237 @@
-"""Tests the in-memory fast path of a function with its own ``ttl``."""
+"""Tests the in-memory fast paths: hits that do not call the library, and a function with its own ``ttl``."""
 
+import asyncio
+import ctypes
+import itertools
 import math
+import os
+import random
+import sys
+import threading
+import time
 import unittest
+import weakref
+from datetime import date
 from unittest import mock
 
-from onceflight import Table, dedupe
+from onceflight import Closed, Mismatch, NotKept, Table, dedupe
+from onceflight._common import clock
+from onceflight._table.native_cache import NativeCache
 
 from stores import Thread
-from support import until_waiting
+from support import in_child, until, until_waiting
+
+LONG = 3600
+
+
+class Value:
+    pass
+
+
+def numbering(table, **options):
+    """Returns a decorated function that takes any arguments and numbers its executions."""
+    numbers = itertools.count(1)
+    return dedupe(table, **options)(lambda *args, **kwargs: next(numbers))
+
+
+def hit_twice(load, *args, **kwargs):
+    """Returns the result of a call that the fast path has then served by key and by alias."""
+    first, *later = (load(*args, **kwargs) for _ in range(3))
+    assert later == [first] * 2, (first, later)
+    return first
+
+
+class Hits(unittest.TestCase):
+    def test_fresh_hit_does_not_call_the_library(self):
+        async def fetch(item):
+            return [item]
+
+        for options in ({}, {"key": str}, {"stale_for": LONG}, {"renew_before": 60}, {"timeout": 1}):
+            table = Table(completed_ttl=LONG)
+            load, load_async = dedupe(table, **options)(lambda item: [item]), dedupe(table, **options)(fetch)
+            for call in (load, lambda item: asyncio.run(load_async(item))):
+                for item in (7, "tea", 1.5, [7]):
+                    first = call(item)
+                    call(item)
+                    with mock.patch.object(table, "_spares", None), mock.patch.object(NativeCache, "has", self.fail):
+                        self.assertIs(call(item), first)
+            self.assertEqual((table.stats().leads, table.stats().replayed), (8, 16))
+
+    def test_equal_arguments_with_different_keys_have_their_own_results(self):
+        class Markup(str):
+            pass
+
+        values = [1, True, 1.0, 0, 0.0, -0.0, False, None, "a", b"a", Markup("a"), (1,), (True,), date(2026, 5, 1)]
+        calls = [((value,), {}) for value in values] + [((), {name: value}) for value in values for name in "ab"]
+        calls += [((1, "a"), {}), (("a", 1), {}), ((), {"a": 1, "b": 1}), ((), {"b": 1, "a": 1})]
+        load = numbering(Table(completed_ttl=LONG))
+        self.assertEqual([hit_twice(load, *args, **kwargs) for args, kwargs in calls], list(range(1, len(calls) + 1)))
+        load = numbering(Table(completed_ttl=LONG), key=lambda key: key)
+        self.assertEqual([hit_twice(load, key) for key in (1, True, 1.0, (1,), (True,), (1.0,))], [1, 2, 3, 4, 5, 6])
+
+    def test_each_instance_has_its_own_results(self):
+        class Shop:
+            price = dedupe(Table(completed_ttl=LONG))(lambda self, item: Value())
+
+            @dedupe(Table(completed_ttl=LONG), key=lambda self, item: item)
+            def stock(self, item):
+                return Value()
+
+        for method in (Shop.price, Shop.stock):
+            self.assertEqual(len({hit_twice(method, Shop(), "tea") for _ in range(5)}), 5)
+
+    def test_changed_default_value_changes_the_key(self):
+        settings = {"currency": "EUR"}
+        load = dedupe(Table(completed_ttl=LONG))(lambda item, settings=settings: settings["currency"])
+        hit_twice(load, "tea")
+        settings["currency"] = "USD"
+        self.assertEqual(load("tea"), "USD")
+
+    def test_empty_key_stays_invalid_for_a_call_with_arguments(self):
+        load = numbering(Table(completed_ttl=LONG), key=lambda *args: "")
+        hit_twice(load)
+        self.assertRaises(ValueError, load, "tea")
+
+    def test_options_of_another_caller_of_the_key_apply(self):
+        table = Table(completed_ttl=LONG)
+        plain = numbering(table, key=str, scope="")
+        hit_twice(plain, "invalid")
+        self.assertEqual([table.run("invalid", lambda: 0, valid=lambda _: False, ttl=0), plain("invalid")], [0, 2])
+        table.run("paid", list, fingerprint="payload")
+        table.run("copied", list, copy=True)
+        table.run("iterator", lambda: iter([]))
+        for _ in range(3):
+            self.assertRaises(Mismatch, plain, "paid")
+            self.assertIsNot(plain("copied"), plain("copied"))
+            self.assertRaises(NotKept, plain, "iterator")
+
+    def test_valid_copy_and_fingerprint_apply_to_a_result_that_is_on_the_fast_path(self):
+        table = Table(completed_ttl=LONG)
+
+        def decorated(**options):
+            return dedupe(table, key=str, scope="", **options)(lambda item: [item])
+
+        first = hit_twice(decorated(), "tea")
+        self.assertIsNot(decorated(copy=True)("tea"), first)
+        self.assertRaises(Mismatch, decorated(fingerprint=str), "tea")
+        self.assertIsNot(decorated(valid=lambda _: False)("tea"), first)
+
+    def test_stale_result_is_refreshed(self):
+        for options in ({"ttl": 0.05}, {"ttl": 0.05, "stale_for": LONG}, {"ttl": LONG, "renew_before": LONG - 0.05}):
+            load = numbering(Table(), **options)
+            until(lambda: load() > 1, f"a new result with {options}")
+
+    def test_closed_table_serves_nothing(self):
+        with Table(completed_ttl=LONG) as table:
+            load = numbering(table)
+            hit_twice(load, "tea")
+        self.assertRaises(Closed, load, "tea")
+
+    def test_dropped_result_is_freed(self):
+        table = Table(completed_ttl=LONG, max_completed=1)
+        load = dedupe(table)(lambda item: Value())
+        for drop in (lambda: load.forget("tea"), lambda: load.renew("tea"), table.clear, lambda: load("jam")):
+            value = weakref.ref(hit_twice(load, "tea"))
+            drop()
+            self.assertEqual((value(), table._objects.hits.aliases), (None, {}))
+
+    def test_forked_child_has_no_results(self):
+        load = numbering(Table(completed_ttl=LONG))
+        hit_twice(load, "tea")
+        self.assertEqual(in_child(lambda: hit_twice(load, "tea")), "2")
+
+    @unittest.skipUnless(sys.platform == "linux", "uses Linux's C library")
+    def test_child_of_a_fork_in_c_has_no_results(self):
+        def fork_in_c():
+            load = numbering(Table(completed_ttl=LONG))
+            hit_twice(load, "tea")
+            if not (child := ctypes.PyDLL(None).fork()):
+                os._exit(load("tea"))
+            return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+
+        self.assertEqual(in_child(fork_in_c), "2")
+
+    @unittest.skipUnless(sys.platform == "linux", "only Linux has this clock")
+    def test_clock_counts_the_time_of_a_suspension(self):
+        self.assertEqual((clock.now.func, clock.now.args), (time.clock_gettime, (time.CLOCK_BOOTTIME,)))
+
+    def test_leader_that_an_insert_has_superseded_is_not_served(self):
+        table = Table(completed_ttl=LONG, max_completed=1)
+
+        def work():
+            table.insert("k", "inserted")
+            table.insert("other", "evicts it")
+            return "outdated"
+
+        table.run("k", work)
+        self.assertEqual(numbering(table, key=str, scope="")("k"), 1)
+
+
+class AgreementWithTheLibrary(unittest.TestCase):
+    """Threads change a table at random. Whenever they pause, the fast path must give the answers of ``get``."""
+
+    KEYS = range(12)
+
+    def check(self, seed, **options):
+        table = Table(completed_ttl=LONG, **options)
+        ticks = itertools.count()
+        removed_at = dict.fromkeys(self.KEYS, -1)
+        lock = threading.Lock()
+
+        def result(key):
+            return key, next(ticks), bytes(key * 100)
+
+        load = dedupe(table, key=lambda key: key, scope="")(result)
+        briefly = dedupe(table, key=lambda key: key, scope="", ttl=0.001)(result)
+        peek = dedupe(table, key=lambda key: key, scope="")(lambda key: {}[key])
+
+        def remove(keys, action):
+            started = next(ticks)
+            action()
+            with lock:
+                removed_at.update({key: max(removed_at[key], started) for key in keys})
+
+        def step(rng):
+            key, action = rng.choice(self.KEYS), rng.randrange(40)
+            if action < 3:
+                remove([key], lambda: load.forget(key))
+            elif action < 4:
+                remove(self.KEYS, table.clear)
+            elif action < 7:
+                # The value counts as infinitely new, because it was made before the insertion.
+                remove([key], lambda: table.insert(key, (key, math.inf, next(ticks))))
+            else:
+                oldest = removed_at[key]
+                found = (briefly if action < 10 else load)(key)
+                self.assertEqual(found[0], key)
+                self.assertGreater(found[1], oldest, "a result from before a removal")
+
+        def run(rng):
+            for _ in range(60):
+                step(rng)
+
+        for turn in range(12):
+            for thread in [Thread(run, random.Random(f"{seed} {turn} {number}")) for number in range(3)]:
+                thread.result()
+            time.sleep(0.002)  # This lets the short TTLs end.
+            for key in self.KEYS:
+                expected = table.get(key)
+                for _ in range(2):
+                    if expected is None:
+                        self.assertRaises(KeyError, peek, key)
+                    else:
+                        self.assertIs(peek(key), expected)
+        self.assertGreater(table._objects.hits.total(table._objects), 100)
+        self.assertEqual(table.stats().evictions > 0, bool(options))
+
+    def test_seeded_histories(self):
+        self.addCleanup(sys.setswitchinterval, sys.getswitchinterval())
+        sys.setswitchinterval(1e-5)
+        limits = [{"max_completed": 5}, {"max_completed_bytes": 6000}]
+        limits += [{**limit, "evict_by_popularity": True} for limit in limits]
+        for seed, options in enumerate([{}, *limits]):
+            with self.subTest(seed=seed, **options):
+                self.check(seed, **options)
 
 
 class OwnTtl(unittest.TestCase):

@@ -96,7 +96,7 @@ class Objects(Limits):
                 self.assert_limit_holds(work)
 
     def test_shared_block_counts_once_until_its_last_result_is_removed(self):
-        batch = bytes(LIMIT // 2)
+        batch = bytes(LIMIT * 3 // 4)
         with Table(completed_ttl=3600, max_completed_bytes=LIMIT) as table:
             for key in range(10):
                 table.run(key, lambda: memoryview(batch)[key:])

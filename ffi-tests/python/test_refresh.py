@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import sys
 import threading
+import time
 import unittest
 import warnings
 from unittest import mock
@@ -58,11 +59,17 @@ class Cases:
             self.assertEqual([load(), load(), load()], ["old", "old", "new"])
         self.assertIn("no database", str(log.output))
 
+    def test_refresh_with_a_ttl_of_zero_leaves_the_old_result(self):
+        table, key = self.table(completed_ttl=LONG, renew_before=LONG), self.key()
+        table.run(key, lambda: "old")
+        self.assertEqual(table.run(key, lambda: "not cached", ttl=0, background=False), "not cached")
+        self.assertEqual(table.run(key, lambda: "new"), "old")
+        wait_for_refreshes()
+
     def test_uncacheable_refresh_leaves_the_old_result(self):
         load = self.decorated(Query("old", iter([]), OSError()), background=False, **ALWAYS_STALE)
         with self.assertLogs("onceflight"):
-            load(), load()
-            self.assertEqual(load(), "old")
+            self.assertEqual([load(), list(load()), load()], ["old", [], "old"])
 
     def test_refresh_threads_are_bounded(self):
         table, keys, query = self.table(), [self.key() for _ in range(5)], Query()
@@ -245,6 +252,18 @@ class Memory(InMemory, Cases, unittest.TestCase):
             load = dedupe(table, key=lambda: "k", **options)(Query("old", "new"))
             self.assertEqual([load(), load.renew(), load(), table.stats().leads], ["old", "new", "new", 1])
 
+    def test_failed_early_refresh_does_not_return_an_expired_result(self):
+        def query():
+            if next(calls) == 0:
+                return "old"
+            time.sleep(0.25)  # The old result expires in this time.
+            raise OSError("no database")
+
+        calls = itertools.count()
+        load = self.decorated(query, ttl=0.2, renew_before=0.2, background=False)
+        self.assertEqual(load(), "old")
+        self.assertRaises(OSError, load)
+
     def test_failing_refreshes_back_off(self):
         query = Query("old", *[OSError("rate limit")] * 100)
         load = self.decorated(query, background=False, **ALWAYS_STALE)
@@ -342,6 +361,19 @@ class Stores(Sqlite, Cases, unittest.TestCase):
                 until_waiting(table, 1)
                 query.outcomes.put("first"), query.outcomes.put("second")
                 self.assertEqual([first.result(), second.result(), load()], ["first", "second", "second"])
+
+    def test_thread_that_has_waited_long_gets_the_result_of_a_forgotten_flight(self):
+        table, key, followers = self.table(), self.key(), []
+
+        def work():
+            followers.append(Thread(table.run, key, lambda: "its own"))
+            until_waiting(table, 1)
+            table.forget(key)
+            time.sleep(0.2)  # This outlasts the time for which a thread may wait without an event queue.
+            return "shared"
+
+        with mock.patch("onceflight.table.FIRST_MS", 100):
+            self.assertEqual([table.run(key, work), followers[0].result()], ["shared"] * 2)
 
     def test_oversized_renew_leaves_the_old_result(self):
         table = self.table(max_response_len=1000)

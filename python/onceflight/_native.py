@@ -232,7 +232,7 @@ _OPTIONS = (
     "completed_ttl_ms", "lease_ms", "heartbeat", "max_lead_ms", "max_in_flight", "max_waiters",
     "max_completed", "max_completed_bytes", "max_key_len", "max_response_len", "on_cancel",
     "on_lease_expired", "offer_ms", "store_timeout_ms", "open_timeout_ms", "log_wait_after_ms", "open_late",
-    "stale_for_ms", "renew_before_ms",
+    "stale_for_ms", "renew_before_ms", "evict_by_popularity",
 )  # fmt: skip
 
 _BYTES = [c_char_p, c_size_t]
@@ -273,6 +273,7 @@ _PROTOTYPES: Dict[str, Tuple[Any, List[Any]]] = {
     "stale": (c_int32, [c_void_p, c_uint64, c_void_p]),
     "forget": (c_int32, [c_void_p, *_BYTES]),
     "forget_response": (c_int32, [c_void_p, *_BYTES, c_void_p]),
+    "forget_if": (c_int32, [c_void_p, *_BYTES, c_int32, *_BYTES]),
     "get": (c_int32, [c_void_p, *_BYTES, c_void_p]),
     "insert": (c_int32, [c_void_p, *_BYTES, c_int32, *_BYTES]),
     "replace": (c_int32, [c_void_p, POINTER(Request), c_uint64, c_int32, *_BYTES]),

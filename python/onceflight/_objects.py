@@ -8,8 +8,8 @@ before; who is handed an id looks in ``settling`` first:
 
 * ``settling``, by lead: from before the library hears of it until the leader has done the rest.
 * ``kept``, by key: for those who come later, where the library retains the record. Kept for the same
-  ttl, which ends after the library's (it starts later), and by the same limit on entries. A new leader
-  of a key proves that the older record is gone, and so does forget. A timer gives the rest back,
+  ttl, which ends after the library's (it starts later), and by the same limit on entries. A new result
+  of a key replaces the older one, and forget drops it. A timer gives the rest back,
   look-up or not.
 * a link, for those who waited, however late they wake. A caller enters before it waits. The outcomes
   of a key since then form a chain, oldest first, each link holding the next; a caller holds the link
@@ -22,6 +22,8 @@ the object stays as long as the key's record has its id.
 
 A caller that finds nothing drops that very response, if the library still has it, and begins again. It
 drops no other response and no flight, since another caller may have begun again before it.
+
+This module evicts the objects, and removes their records from the library: see docs/design/python-objects.md.
 """
 
 from __future__ import annotations
@@ -29,13 +31,15 @@ from __future__ import annotations
 import heapq
 import logging
 import threading
-import time
 import weakref
 from sys import getsizeof
 from typing import Any, Dict, List, Optional, Tuple
 
 from ._common import fork as _fork
+from ._common.clock import now
+from ._table.hits import Hits
 from ._table.native_cache import ENTRY_SIZE, NativeCache
+from ._table.popularity import Popularity, Usage
 from ._values.callee import check_shareable, single_use_advice
 from ._values.copies import Copier, copier_of
 from ._values.sizes import ATOMS, BLOCK, NO_BLOCKS, Blocks, size_of
@@ -45,7 +49,7 @@ INFINITE = float("inf")
 MISSING = object()
 MAX_COMPLETED = 1 << 20  # the library's own defaults
 MAX_COMPLETED_BYTES = 1 << 28
-OVERHEAD = 300  # bytes of an Outcome and of its places in ``kept`` and ``_due``
+OVERHEAD = 350  # bytes of an Outcome and of its places in ``kept`` and ``_due``
 MODEL = 16  # a result that takes more than this fraction of the default limit may be a model
 REAP_PAUSE = 0.05  # seconds between two reaps at the least, so that short windows don't spin a thread
 
@@ -53,11 +57,16 @@ REAP_PAUSE = 0.05  # seconds between two reaps at the least, so that short windo
 class Outcome:
     """What one run came to."""
 
-    __slots__ = ("lead", "value", "error", "trace", "copier", "deadline", "size", "native_size", "blocks")
+    __slots__ = ("lead", "value", "error", "trace", "copier", "deadline", "size", "native_size", "blocks",
+                 "fresh_until", "is_confirmed", "alias", "usage")
     deadline: float  # once it is kept
     size: int
     native_size: int
     blocks: Blocks
+    fresh_until: float  # these three are for _table/hits.py
+    is_confirmed: bool
+    alias: Optional[Tuple[object, Any]]
+    usage: Optional[Usage]
 
     def __init__(self, lead: int, value: Any, error: Optional[BaseException]) -> None:
         self.lead = lead
@@ -107,13 +116,17 @@ class Objects:
 
     native: NativeCache  # set when a table in memory opens
 
-    def __init__(self, capacity: Optional[int], max_bytes: Optional[int], at_most_once: bool) -> None:
+    def __init__(self, capacity: Optional[int], max_bytes: Optional[int], at_most_once: bool, by_popularity: bool = False) -> None:
+        self.popularity = Popularity() if by_popularity else None
+        self.hits = Hits()
+        self.evictions = 0
+        self._reserved: Dict[int, bytes] = {}  # by lead: the keys that the library may have cached before ``kept`` has
         self._at_most_once = at_most_once
         self._capacity = MAX_COMPLETED if capacity is None else capacity
         self._max_bytes = MAX_COMPLETED_BYTES if max_bytes is None else max_bytes
         self._is_default_limit = max_bytes is None
         self._large = MAX_COMPLETED_BYTES // MODEL
-        self._has_warned = False
+        self._has_warned = self._has_warned_of_repeats = False
         self.bytes = 0
         """What the objects that are kept take, roughly."""
         self._native_bytes = 0  # what the library's records of them take, which counts towards the same limit
@@ -168,16 +181,27 @@ class Objects:
             if self._attached.get(key) == lead:  # else it was forgotten, or another leads
                 self._attached.pop(key, None)
 
-    def settled(self, key: bytes, lead: int, outcome: Any, ttl_ms: int, fingerprint_len: int = 0) -> None:
+    def reserve(self, key: bytes, lead: int) -> None:
+        """Makes room for a lead's result before the library caches it, so that the library needn't evict."""
+        with self._lock:
+            if self._attached.get(key) != lead:
+                return
+            self._reserved[lead] = key
+            evicted = self._evict() if len(self.kept) + len(self._reserved) > self._capacity else None
+        if evicted:
+            self._warn_if_full(evicted)
+
+    def settled(self, key: bytes, lead: int, outcome: Any, ttl_ms: int, fingerprint_len: int = 0, fresh_until: float = 0.0) -> None:
         """The library has answered; ttl 0: it retains nothing."""
         try:
             if type(outcome) is not Outcome:
                 outcome = Outcome(lead, outcome, None)
             if self.links and key in self.links:
                 self._hand_over(key, outcome)
-            if ttl_ms or (outcome.error is None and key in self.kept):  # the library keeps a stale result on failure
-                self._keep(key, outcome, ttl_ms / 1000, fingerprint_len)
+            if ttl_ms:  # otherwise the library keeps a stale result
+                self._keep(key, outcome, ttl_ms / 1000, fingerprint_len, fresh_until)
         finally:
+            self._reserved.pop(lead, None)
             self.settling.pop(lead, None)
 
     def _hand_over(self, key: bytes, outcome: Outcome) -> None:
@@ -192,16 +216,18 @@ class Objects:
                     link = link.next
                 link.outcome, link.next = outcome, following
 
-    def _keep(self, key: bytes, outcome: Outcome, ttl: float, fingerprint_len: int) -> None:
+    def _keep(self, key: bytes, outcome: Outcome, ttl: float, fingerprint_len: int, fresh_until: float) -> None:
         lead = outcome.lead
-        if ttl and not self._measure(key, outcome, fingerprint_len):
+        if not self._measure(key, outcome, fingerprint_len):
             kind = type(outcome.value).__name__
             self._warn(f"a result of type {kind} isn't kept: it takes")
             text = f"the work was done, but its result, a {kind}, is larger than the table's max_completed_bytes"
             outcome = Outcome(lead, None, NotKept(text))
             if not (self._at_most_once and self._measure(key, outcome, fingerprint_len)):
+                self.native.remove(key, lead)
                 ttl = 0
         with self._lock:
+            self._reserved.pop(lead, None)
             if self._attached.get(key) == lead:
                 self._attached.pop(key, None)
             else:
@@ -211,12 +237,12 @@ class Objects:
                 if kept.lead > lead or (kept.lead < 0 and self.native.has(key, kept.lead)):
                     return
                 self._drop(key)
-            evicted = self._add(key, outcome, ttl) if ttl else None
+            evicted = self._add(key, outcome, ttl, fresh_until, kept) if ttl and self._capacity else None
         del kept  # user objects die outside the lock
         if evicted:
             self._warn_if_full(evicted)
 
-    def insert(self, key: bytes, outcome: Outcome, ttl: float, renewal: object = None, request: Any = None) -> None:
+    def insert(self, key: bytes, outcome: Outcome, ttl: float, fresh_for: float, renewal: object = None, request: Any = None) -> None:
         if not self._measure(key, outcome, request.fingerprint_len if request else 0):
             raise TooLarge(
                 f"this {type(outcome.value).__name__} is larger than the table's max_completed_bytes, "
@@ -227,15 +253,29 @@ class Objects:
             with self._lock:
                 if renewal is not None and not self.supersede_renewals(key, renewal):
                     return
+                evicted = self._prepare_insert(key, outcome.lead, ttl)
+                fresh_until = now() + fresh_for
                 self.native.insert(key, outcome.lead, request)
+                self._reserved.pop(outcome.lead, None)
                 if renewal is None:
                     self.revoke_renewals(key)
                 replaced = self._drop(key)
-                evicted = self._add(key, outcome, ttl)
+                evicted += self._add(key, outcome, ttl, fresh_until, replaced)
         finally:
+            self._reserved.pop(outcome.lead, None)
             self.settling.pop(outcome.lead, None)
         del replaced
         self._warn_if_full(evicted)
+
+    def _prepare_insert(self, key: bytes, lead: int, ttl: float) -> List[Outcome]:
+        if not ttl:  # the library rejects it
+            return []
+        self._attached.pop(key, None)  # the library detaches a running leader, too
+        if key in self.kept:
+            self.revoke_hits([key])  # once the library has the new object, no hit may get the old one
+            return []
+        self._reserved[lead] = key
+        return self._evict()
 
     def can_keep(self, key: bytes, value: Any) -> bool:
         """Whether later callers could use this result. One that they cannot use must not replace an old result."""
@@ -262,34 +302,59 @@ class Objects:
         outcome.size, outcome.blocks = size + overhead, blocks
         return total <= most
 
-    def _add(self, key: bytes, outcome: Outcome, ttl: float) -> List[Outcome]:
+    def _add(self, key: bytes, outcome: Outcome, ttl: float, fresh_until: float, replaced: Optional[Outcome]) -> List[Outcome]:
         """Requires the lock. Returns the outcomes that it has evicted."""
-        outcome.deadline = time.monotonic() + ttl
+        outcome.deadline = now() + ttl
+        outcome.fresh_until, outcome.is_confirmed = fresh_until, False
+        outcome.alias = outcome.usage = None
         self.kept[key] = outcome
         self.bytes += outcome.size
         self._native_bytes += outcome.native_size
         if outcome.blocks:
             for address, size in outcome.blocks.items():
                 self._count(address, size, 1)
+        evicted = self._evict()  # before the new outcome is a candidate
+        if self.popularity is not None and self.kept.get(key) is outcome:
+            self.popularity.add(key, outcome, replaced)
         heapq.heappush(self._due, (outcome.deadline, outcome.lead, key))
-        count = len(self.kept)
-        if len(self._due) > 2 * count + 64:
+        if len(self._due) > 2 * len(self.kept) + 64:
             self._due = [(o.deadline, o.lead, k) for k, o in self.kept.items()]
             heapq.heapify(self._due)
-        evicted: List[Outcome] = []
-        while count > self._capacity and self._due:
-            evicted += self._pop()
-            count = len(self.kept)
-        while self.bytes + self._native_bytes > self._max_bytes and self._due:
-            _, lead, oldest = self._due[0]
-            self.native.remove(oldest, lead)  # the library counts only its own share, so it would keep the record
-            evicted += self._pop()
         if outcome.deadline < self._timer_due:
             self._arm()
         return evicted
 
+    def _evict(self) -> List[Outcome]:
+        """Requires the lock. Drops outcomes until both limits hold, expired ones first, and returns them."""
+        evicted: List[Outcome] = []
+        while self._due and (self._entries() > self._capacity or self.bytes + self._native_bytes > self._max_bytes):
+            has_expired = self._due[0][0] <= now()
+            key = None if has_expired or self.popularity is None else self.popularity.take_victim()
+            victims = self._pop() if key is None else self._remove(key)
+            evicted += victims
+            self.evictions += 0 if has_expired else len(victims)
+        return evicted
+
+    def _entries(self) -> int:
+        """How many records the library may have. A key that is being refreshed counts once."""
+        return len(self.kept) + (sum(key not in self.kept for key in self._reserved.copy().values()) if self._reserved else 0)
+
+    def grow(self, outcome: Outcome, size: int) -> bool:
+        """Requires the lock. Adds to the size of a kept outcome, if there is room."""
+        if self.bytes + self._native_bytes + size > self._max_bytes:
+            return False
+        outcome.size += size
+        self.bytes += size
+        return True
+
     def _warn_if_full(self, evicted: List[Outcome]) -> None:
-        if evicted and self._is_default_limit and len(self.kept) < self._capacity:
+        if self.evictions and self._at_most_once and not self._has_warned_of_repeats:
+            self._has_warned_of_repeats = True
+            logging.getLogger("onceflight").warning(
+                "this in-memory table has at_most_once and is full, so it evicts results before their TTL ends, and a "
+                "later call repeats their work. Raise max_completed and max_completed_bytes, or use a store"
+            )
+        elif evicted and self.evictions and self._is_default_limit and self._entries() < self._capacity:
             self._warn("results are dropped before their time: together they take")
 
     def _warn(self, what: str) -> None:
@@ -319,7 +384,11 @@ class Objects:
                 return link.outcome
             link = link.next
         outcome = self.kept.get(key)
-        return outcome if outcome is not None and outcome.lead == lead else None
+        if outcome is None or outcome.lead != lead:
+            return None
+        if self.popularity is not None:
+            self.popularity.record_hit(outcome)
+        return outcome
 
     def begin_renewal(self, key: bytes, renewal: object) -> None:
         with self._lock:
@@ -352,6 +421,24 @@ class Objects:
             gone = self._drop(key)
         del gone
 
+    def discard(self, key: bytes, lead: int) -> None:
+        """Drops that very outcome, whose record the library has lost."""
+        with self._lock:
+            kept = self.kept.get(key)
+            if kept is not None and kept.lead == lead:
+                self._drop(key)
+
+    def revoke_hits(self, keys: List[bytes]) -> None:
+        """The next hit of each key asks the library again."""
+        with self._lock:
+            for kept in filter(None, map(self.kept.get, keys)):
+                self.hits.revoke(kept)
+
+    def keys(self) -> List[bytes]:
+        """Of all results that are kept, or may be soon."""
+        with self._lock:
+            return [*self._attached.copy(), *self.renewals.copy(), *self.kept.copy()]
+
     def clear(self) -> None:
         """``forget`` for every key."""
         with self._lock:
@@ -359,6 +446,9 @@ class Objects:
             self.renewals.clear()
             gone = self.kept
             self.kept = {}
+            self.hits.aliases = {}
+            if self.popularity is not None:
+                self.popularity.clear()
             self._due = []
             self._blocks = {}
             self.bytes = self._native_bytes = 0
@@ -373,12 +463,23 @@ class Objects:
         kept = self.kept.get(key)
         if kept is None or kept.lead != lead:
             return []
-        self._drop(key)
+        return self._remove(key)
+
+    def _remove(self, key: bytes) -> List[Outcome]:
+        """From the library too, which would otherwise count the record and evict another one."""
+        kept = self._drop(key)
+        if kept is None:
+            return []
+        self.native.remove(key, kept.lead)
         return [kept]
 
     def _drop(self, key: bytes) -> Optional[Outcome]:
         kept = self.kept.pop(key, None)
         if kept is not None:
+            if kept.is_confirmed:
+                self.hits.revoke(kept)
+            if self.popularity is not None:
+                self.popularity.remove(kept.usage)
             self.bytes -= kept.size
             self._native_bytes -= kept.native_size
             for address in kept.blocks:
@@ -391,7 +492,7 @@ class Objects:
         if self._timer is not None:
             self._timer.cancel()
         self._timer_due = self._due[0][0]
-        delay = max(self._timer_due - time.monotonic(), REAP_PAUSE)
+        delay = max(self._timer_due - now(), REAP_PAUSE)
         self._timer = threading.Timer(min(delay, threading.TIMEOUT_MAX), _reap, (weakref.ref(self),))
         self._timer.daemon = True
         try:
@@ -403,8 +504,8 @@ class Objects:
         gone = []
         with self._lock:
             self._timer, self._timer_due = None, INFINITE
-            now = time.monotonic()
-            while self._due and self._due[0][0] <= now:
+            started = now()
+            while self._due and self._due[0][0] <= started:
                 gone += self._pop()
             self._arm()
 

@@ -11,6 +11,8 @@ from ._common import streams as _streams
 from ._common.checks import Duration, in_seconds
 from ._dedupe.arguments import ArgumentKey, default_key
 from ._dedupe.call import Call
+from ._dedupe.clear import cache_clear_of
+from ._dedupe.fast_path import FastPath
 from ._table.to_thread import to_thread
 from ._values.callee import _flags, is_coroutine_function
 from ._common.loops import run_blocking
@@ -19,6 +21,7 @@ from ._dedupe.generators import stream_key
 from ._dedupe.renew import Renewal
 from ._values.names import KEY_LEN, is_empty, to_name
 from ._native import to_ms
+from ._objects import MISSING
 from ._dedupe.module_check import check_module
 from ._dedupe.owners import Owners, check_receiver, key_ignores_instance
 from ._table.run import call
@@ -62,6 +65,7 @@ def dedupe(
     The decorated function has two more, which take its arguments, a method's object included:
     ``load.forget(day)`` drops the result of that call, and ``load.renew(day)`` makes and returns a
     new one; other callers get the old result until then, also if it fails. Those of a coroutine function are awaited.
+    In memory, ``load.cache_clear()`` drops all its results; it is never awaited.
 
     A lambda, a bound method, or an inner function that has default values or uses variables of the
     function around it can't be known by its name. Over a store it needs a ``scope``: ``TypeError``.
@@ -114,14 +118,18 @@ def dedupe(
         has_terms = copy or any(each is not None for each in (timeout, lease, fingerprint))
         has_terms = has_terms or bool(ages) or any(table._staleness)
         is_quick = not has_terms and not table._durable and type(table).run is Table.run
+        is_plain = not (table._durable or copy or fingerprint or valid) and table._keeps(ttl)
+        is_plain = is_plain and type(table).run is Table.run and type(table).aio is Table.aio
+        find = FastPath(table, names, key).find if is_plain else None
         if _flags(fn) & inspect.CO_ASYNC_GENERATOR:
             decorated = _for_async_generators(table, fn, names, terms, background)
         elif is_coroutine_function(fn):
-            decorated = _for_tasks(table, fn, names, terms)
+            decorated = _for_tasks(table, fn, names, terms, find)
         elif _flags(fn) & inspect.CO_GENERATOR:
             decorated = _for_generators(table, fn, names, terms, background)
         else:
-            decorated = _for_threads(table, fn, names, terms, to_ms(ttl, table._ttl_ms) if is_quick else None)
+            decorated = _for_threads(table, fn, names, terms, to_ms(ttl, table._ttl_ms) if is_quick else None, find)
+        decorated.cache_clear = cache_clear_of(table, fn, None if scope == "" else names.prefix)
         if scope is None and key is not None and key_ignores_instance(fn, key):
             names.owners = Owners(fn, decorated, table._durable)
         return decorated
@@ -148,8 +156,9 @@ class Names:
         if check is not None:
             check()
 
-    def of(self, args: Any, kwargs: Any) -> bytes:
-        value: Any = self._key(*args, **kwargs)
+    def of(self, args: Any, kwargs: Any, value: Any = MISSING) -> bytes:
+        if value is MISSING:
+            value = self._key(*args, **kwargs)
         kind = type(value)
         name: bytes
         if kind is str and value and value.isascii():
@@ -177,18 +186,21 @@ class DefaultNames(Names):
         self._encode = self.arguments.encode
         super().__init__(fn, self._encode, scope)
 
-    def of(self, args: Any, kwargs: Any) -> bytes:
+    def of(self, args: Any, kwargs: Any, value: Any = MISSING) -> bytes:
         return self.prefix + self._encode(args, kwargs)
 
 
 Terms = Callable[[Any, Any], Dict[str, Any]]
 
 
-def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Terms, ttl_ms: Optional[int]) -> Any:
+def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Terms, ttl_ms: Optional[int], find: Any) -> Any:
     """``ttl_ms`` None: the quick path can't be taken."""
 
     def once(*args: Any, **kwargs: Any) -> Any:
-        name = names.of(args, kwargs)
+        if find is None:
+            name = names.of(args, kwargs)
+        elif type(name := find(args, kwargs)) is not bytes:
+            return name.value
         if ttl_ms is not None and len(name) <= KEY_LEN:
             return call(table, name, fn, args, kwargs, ttl_ms)
         names.check_once()
@@ -208,10 +220,13 @@ def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Term
     return _wrap(fn, once, forget, renew)
 
 
-def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms) -> Any:
+def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms, find: Any) -> Any:
     async def once(*args: Any, **kwargs: Any) -> Any:
+        if find is None:
+            name = names.of(args, kwargs)
+        elif type(name := find(args, kwargs)) is not bytes:
+            return name.value
         names.check_once()
-        name = names.of(args, kwargs)
         with Call(fn, names, name, args, kwargs) as work:
             return await table.aio.run(name, work, **terms(args, kwargs))
 

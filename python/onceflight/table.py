@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 SLICE = 0.05  # seconds: the longest a Ctrl-C waits for the main thread to come back from C
-FIRST_MS = 1000  # that a thread waits for a store by itself
+FIRST_MS = 1000  # the longest timeout that a thread waits out by itself
 STORE_MS = 5000
 STORE_TTL_MS = 86_400_000  # the library's default TTL over a store
 
@@ -90,6 +90,7 @@ class Table(Cache, Many, Operators):
     | ``store_timeout`` | how long the store may be silent. Default: 5 s |
     | ``open_timeout`` | how long this call waits for a store that is away, before it fails. Default: it leaves that to the first call |
     | ``at_most_once`` | whether work that may have happened is never repeated, as money wants it: callers get Unknown until somebody has decided |
+    | ``evict_by_popularity`` | whether a full table in memory evicts the results that are requested least, instead of those that expire soonest |
     | ``scope`` | keeps equal keys apart in a store, such as those of two tenants. Default: none |
     | ``serializer`` | how ``run`` writes results into a store: anything with ``dumps`` and ``loads``, such as ``json``. ``pickle`` runs whatever the store holds, so use it only if nobody else can write there |
 
@@ -128,6 +129,7 @@ class Table(Cache, Many, Operators):
         stale_for: Optional[Duration] = None,
         renew_before: Optional[Duration] = None,
         scope: str | bytes = "",
+        evict_by_popularity: Optional[bool] = None,
     ) -> None:
         given = {name: value for name, value in locals().items() if name in _OPTIONS and value is not None}
         self._scope = to_scope(scope)
@@ -145,6 +147,7 @@ class Table(Cache, Many, Operators):
             "max_waiters": _count("max_waiters", max_waiters, 1000),
             "max_completed": _count("max_completed", max_completed, 100_000),
             "max_completed_bytes": _count("max_completed_bytes", max_completed_bytes, 64 << 20),
+            "evict_by_popularity": None if evict_by_popularity is None else int(_checks.flag("evict_by_popularity", evict_by_popularity)),
             "max_key_len": _count("max_key_len", max_key_len, 1024),
             "max_response_len": _count("max_response_len", max_response_len, 1 << 20),
             "on_cancel": _choice("on_cancel", on_cancel, "promote", "fail_all"),
@@ -425,7 +428,8 @@ class Table(Cache, Many, Operators):
         check(code)
         stats = Stats(*(getattr(struct, name) for name in Stats._fields))
         stats = stats._replace(
-            replayed=stats.replayed - (0 if self._durable else self._objects.native.hits),
+            replayed=stats.replayed - (0 if self._durable else self._objects.native.hits) + self._objects.hits.total(self._objects),
+            evictions=stats.evictions + self._objects.evictions,
             timeouts=stats.timeouts - self._probes,
             in_flight=len(self._core.leading) if self._holds else stats.in_flight,  # without blocked keys
             completed_bytes=stats.completed_bytes + self._objects.bytes,
@@ -475,8 +479,9 @@ class Table(Cache, Many, Operators):
         core, green = grant.core, are_threads_green()
         most = SLICE if threading.current_thread() is threading.main_thread() else FOREVER
         with Wait(core, name, request.timeout_ms) as wait:
-            if self._durable and not green and (most == FOREVER or self._may_ask_on_main(request, name)):
-                code = self._ask_store(request, grant, FIRST_MS if most == FOREVER else 0)
+            is_short = most == FOREVER and request.timeout_ms <= FIRST_MS
+            if self._durable and not green and (is_short or self._may_ask_once(request, name, most != FOREVER)):
+                code = self._ask_store(request, grant, FIRST_MS if is_short else 0)
                 if code != E_TIMEOUT or not request.timeout_ms:
                     return code
             with Queue(watched=green) as queue:
@@ -492,10 +497,12 @@ class Table(Cache, Many, Operators):
         outcome: int = grant.event.outcome  # the detail of an error is this thread's last
         return outcome
 
-    def _may_ask_on_main(self, request: _native.Request, name: bytes) -> bool:
-        """One question, without a wait for a leader. A silent store delays a Ctrl-C by ``store_timeout`` then."""
+    def _may_ask_once(self, request: _native.Request, name: bytes, is_main: bool) -> bool:
+        """One question, without a wait for a leader: who waited and began again would miss a flight that was forgotten
+        meanwhile. A silent store delays a Ctrl-C by ``store_timeout`` then."""
         store_ms = self._settings["store_timeout_ms"] or STORE_MS
-        return request.timeout_ms == FOREVER and store_ms <= STORE_MS and name not in self._core.leading
+        has_time = (request.timeout_ms == FOREVER and store_ms <= STORE_MS) if is_main else request.timeout_ms >= store_ms
+        return has_time and name not in self._core.leading
 
     def _ask_store(self, request: _native.Request, grant: Grant, most_ms: int) -> int:
         """Asks on this thread, which takes less time than the library's threads do. Leaves the rest of the timeout."""

@@ -6,14 +6,36 @@ library rejects the child's first call. The package reacts by calling ``reset_if
 
 from __future__ import annotations
 
+import mmap
 import os
+import sys
 import threading
 from typing import Callable, Dict, List
+
+MADV_WIPEONFORK = 18  # Python's mmap module lacks this constant of Linux.
 
 _process = os.getpid()
 _hooks: List[Callable[[], None]] = []
 # Each process has its own lock, because a child may inherit a lock that is held.
 _locks: Dict[int, threading.RLock] = {}
+
+
+def _new_marker() -> mmap.mmap | bytes:
+    if sys.platform != "linux":
+        return b"\0"
+    try:
+        marker = mmap.mmap(-1, 1, flags=mmap.MAP_PRIVATE)
+        marker.madvise(MADV_WIPEONFORK)
+    except OSError:
+        return b"\0"
+    marker[0] = 1
+    return marker
+
+
+process_marker = _new_marker()
+"""While its only byte is 1, no reset is pending. The kernel clears it in a child. Reading it is faster than the system
+call of ``is_reset_pending``, which decides whenever the byte is 0.
+"""
 
 
 def in_child(hook: Callable[[], None]) -> None:
@@ -40,6 +62,8 @@ def reset_if_forked() -> None:
             for hook in _hooks:
                 hook()
             _process = os.getpid()
+            if isinstance(process_marker, mmap.mmap):
+                process_marker[0] = 1
 
 
 if hasattr(os, "register_at_fork"):

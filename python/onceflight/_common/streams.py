@@ -63,11 +63,11 @@ def forget(key: Hashable) -> None:
             _open[key].close()
 
 
-def forget_all(owner: object) -> None:
-    """Calls ``forget`` for each key that is a tuple starting with ``owner``."""
+def forget_all(owner: object, prefix: bytes = b"") -> None:
+    """Calls ``forget`` for each key that is a tuple of ``owner``, a name that starts with ``prefix``, and more."""
     with _lock:
         for key in list(_open):
-            if isinstance(key, tuple) and key[0] is owner:
+            if isinstance(key, tuple) and key[0] is owner and (not prefix or key[1].startswith(prefix)):
                 forget(key)
 
 

@@ -36,6 +36,8 @@ class ArgumentKey:
         self._signature = inspect.Signature(parameters)
         self._names = tuple(each.name for each in parameters)
         self._defaults = {each.name: each.default for each in parameters if each.default is not Parameter.empty}
+        self.has_mutable_default = not all(map(_is_hashable, self._defaults.values()))
+        """Whether two calls with the same arguments may have different keys."""
         self._positional = sum(each.kind in _POSITIONAL for each in parameters)
         self._is_variadic = any(each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in parameters)
         self._var_keyword = next((each.name for each in parameters if each.kind is each.VAR_KEYWORD), None)
@@ -62,12 +64,16 @@ class ArgumentKey:
             fields += len(encoded), encoded
         return template % tuple(fields)
 
+    def identifies_instance(self, first_argument: Any) -> bool:
+        """Returns whether this is a method's instance, which the key identifies by number and not by value."""
+        return bool(self._receiver and type(first_argument).__weakrefoffset__)
+
     def compared_by_identity(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[Any]:
         """Returns the objects whose copies the function could tell from the originals: a method's instance, and the
         default values that have no encoding.
         """
         receiver = args[:1] if args else [kwargs.get(self._receiver)]
-        instance = [value for value in receiver if self._receiver and type(value).__weakrefoffset__]
+        instance = list(filter(self.identifies_instance, receiver))
         return instance + [value for name, value in self._defaults.items() if self._encode(name, value) == DEFAULT]
 
     def _bind(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...] | None:
@@ -90,7 +96,7 @@ class ArgumentKey:
             return None
 
     def _encode(self, name: str, value: Any) -> bytes:
-        if name == self._receiver and type(value).__weakrefoffset__:
+        if name == self._receiver and self.identifies_instance(value):
             return b"\xffinstance:%d" % number_of(value, self._title)
         is_default = name in self._defaults and value is self._defaults[name]
         try:
@@ -105,6 +111,14 @@ class ArgumentKey:
             ) from error
         # Stored keys date from a version in which a class, a function or a time zone had no encoding.
         return DEFAULT if is_default and REFERENCE in encoded else encoded
+
+
+def _is_hashable(value: object) -> bool:
+    try:
+        hash(value)
+    except Exception:
+        return False
+    return True
 
 
 def _template(names: tuple[str, ...]) -> bytes:

@@ -143,9 +143,12 @@ class Renewal:
         elif table._objects.can_keep(self._name, value):
             outcome = Outcome.of(next_insert_id(), value, self._options["copy"])
             if outcome.error is None:
-                lifetime = (ttl_ms + self._staleness.stale_for) / 1000
+                lifetime, fresh_for = self._staleness.durations(ttl_ms)
+                request = self._request()
+                if request.fingerprint is not None:  # Only the library compares fingerprints.
+                    fresh_for = 0
                 with suppress(TooLarge):
-                    table._objects.insert(self._name, outcome, lifetime, self, self._request())
+                    table._objects.insert(self._name, outcome, lifetime, fresh_for, self, request)
         return value
 
     def _store(self, value: Any) -> Any:

@@ -21,7 +21,7 @@ from .._values.names import KEY_LEN, shortened, to_name
 from ..errors import Closed, OnceflightError, error_for
 from ..outcome import ASKED, Grant, Response
 from . import events
-from .native_cache import NativeCache
+from .native_cache import NativeCache, object_id
 from .stale import Staleness
 
 if TYPE_CHECKING:
@@ -81,7 +81,12 @@ class Base:
 
     def _start(self) -> None:
         """Initializes the state that a forked child must not inherit."""
-        self._objects = Objects(self._settings["max_completed"], self._settings["max_completed_bytes"], self._holds)
+        self._objects = Objects(
+            self._settings["max_completed"],
+            self._settings["max_completed_bytes"],
+            self._holds,
+            bool(self._settings.get("evict_by_popularity")),
+        )
         self._probes = 0
         """The number of non-blocking probes that found a leader. The library counts them as timeouts."""
         self._probes_lock = threading.RLock()
@@ -157,6 +162,7 @@ class Base:
         """
         self._objects.forget(name)
         self._call("forget", name, len(name))
+        self._objects.revoke_hits([name])  # Another thread may have cached a result between the two steps.
 
     def _call(self, function: str, *arguments: object) -> int:
         """Calls a native function whose first argument is this table, and raises its error."""
@@ -227,8 +233,9 @@ class Base:
             self._probes += 1
 
     def _forget_response(self, name: bytes, response: Response) -> None:
-        """Removes a native response whose object no longer exists; see ``_objects``."""
+        """Removes a native response whose object is invalid or no longer exists; see ``_objects``."""
         check(quick.forget_response(self._core.pointer, name, len(name), response._grant.event.response))
+        self._objects.discard(name, object_id(response.status, response.data))
 
 
 def is_child(code: int) -> bool:

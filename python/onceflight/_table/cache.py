@@ -50,7 +50,8 @@ class Cache(Base):
         fork.reset_if_forked()
         self._open()  # A forked child opens its table on first use.
         outcome = Outcome.of(next_insert_id(), value, False)
-        self._objects.insert(name, outcome, (self._ttl_ms + self._staleness.stale_for) / 1000)
+        lifetime, fresh_for = self._staleness.durations(self._ttl_ms)
+        self._objects.insert(name, outcome, lifetime, fresh_for)
 
     def clear(self) -> None:
         """Forgets every key, including those of decorated functions and those that ``at_most_once`` has blocked.
@@ -60,6 +61,7 @@ class Cache(Base):
         self._require_memory("clear", "give the table a scope=, and call evict_scope(scope)")
         self._objects.clear()
         self._call("clear")
+        self._objects.revoke_hits(self._objects.keys())  # Another thread may have cached results between the two steps.
         streams.forget_all(self)
 
     def _require_memory(self, method: str, alternative: str) -> None:

@@ -31,8 +31,13 @@ def object_id(status: int, data: bytes) -> int:
     return int.from_bytes(data, sys.byteorder, signed=len(data) > LEAD_ID_LEN)
 
 
+def _entry_data(entry_id: int) -> bytes:
+    is_inserted = entry_id < 0
+    return entry_id.to_bytes(LEAD_ID_LEN + is_inserted, sys.byteorder, signed=is_inserted)
+
+
 class NativeCache:
-    """``Objects`` calls these methods under its lock."""
+    """``insert`` and ``has`` require the lock of ``Objects``."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -41,7 +46,7 @@ class NativeCache:
 
     def insert(self, key: bytes, entry_id: int, request: Request | None) -> None:
         """Inserts an entry with the options of ``request``, or with the table's options if it is None."""
-        data = entry_id.to_bytes(LEAD_ID_LEN + 1, sys.byteorder, signed=True)
+        data = _entry_data(entry_id)
         if request is None:
             check(quick.insert(self._core.pointer, key, len(key), RUN, data, len(data)))
         else:
@@ -50,16 +55,12 @@ class NativeCache:
     def has(self, key: bytes, entry_id: int) -> bool:
         """Returns whether the key's entry stands for this object."""
         with ResponseHandle() as response:
-            return self._find(key, entry_id, response)
+            if quick.get(self._core.pointer, key, len(key), response._adopt()) != REPLAYED:
+                return False
+            self.hits += 1
+            return object_id(*response.read()) == entry_id
 
     def remove(self, key: bytes, entry_id: int) -> None:
         """Removes the key's entry if it stands for this object. A running flight is not affected."""
-        with ResponseHandle() as response:
-            if self._find(key, entry_id, response):
-                quick.forget_response(self._core.pointer, key, len(key), response._pointer)
-
-    def _find(self, key: bytes, entry_id: int, response: ResponseHandle) -> bool:
-        if quick.get(self._core.pointer, key, len(key), response._adopt()) != REPLAYED:
-            return False
-        self.hits += 1
-        return object_id(*response.read()) == entry_id
+        data = _entry_data(entry_id)
+        quick.forget_if(self._core.pointer, key, len(key), RUN, data, len(data))

@@ -46,6 +46,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Callable, Dict, Generator, List, NamedTuple, Optional, Tuple, Union, cast
 
 from .. import _native
+from .._common.clock import now
 from .._native import (
     BYPASS,
     DEFAULT,
@@ -71,7 +72,7 @@ from .._values.names import is_default_key
 from ..errors import CalleeFailed, NothingHappened, NotKept, OnceflightError, Stale, TooLarge, Unrecorded
 from ..outcome import ASKED, NOTHING, STARTED, Grant, Response, describe, restore_leader
 from . import open_transaction
-from .background import Refresh
+from .background import Refresh, log_failure
 from .base import Base, is_child
 from .native_cache import LEAD_ID_LEN, RUN, object_id
 from .stale import FRESH, takes_stale
@@ -202,6 +203,8 @@ def call(
                     raw_free(grant.response)
                 finally:  # Ctrl-C may arrive as the call returns.
                     grant.response.value, grant.state = None, NOTHING
+                if objects.popularity is not None:
+                    objects.popularity.record_hit(cached)
                 is_plain = cached.copier is None and cached.error is None and type(cached.value) in PLAIN
                 return cached.value if is_plain else cached.take()
         grant.event.outcome = code
@@ -366,9 +369,7 @@ def steps(
         elif has_failed:
             _share_error(table, grant, name, request, reply[0])
         else:
-            lifetime_ms = ttl_ms + request.stale_for_ms if ttl_ms and request is not None else ttl_ms
-            fingerprint_len = request.fingerprint_len if request else 0
-            _share(objects, grant, grant.lead.value, reply[0], lifetime_ms, copies, False, fingerprint_len)
+            _share(objects, grant, grant.lead.value, reply[0], ttl_ms, copies, False, request)
     finally:
         if attached:
             objects.detach(name, attached)
@@ -425,7 +426,7 @@ def _share(
     ttl_ms: int,
     copies: bool,
     has_own_ttl: bool = False,
-    fingerprint_len: int = 0,
+    request: Optional[_native.Request] = None,
 ) -> None:
     """Completes an in-memory lead. All callers get the object itself, and the response holds only the lead's ID.
 
@@ -435,6 +436,9 @@ def _share(
     outcome = returned if type(returned) in PLAIN and not copies else Outcome.of(lead_id, returned, copies)
     try:
         objects.settling[lead_id] = outcome
+        if ttl_ms:
+            objects.reserve(name, lead_id)
+            fresh_until = now() + ttl_ms / 1000
         if has_own_ttl:
             code = quick.complete_for(core.pointer, lead_id, RUN, bytes(grant.lead), LEAD_ID_LEN, ttl_ms)
         else:
@@ -444,8 +448,14 @@ def _share(
             if leader is not grant.leader:
                 restore_leader(core.leading, name, grant.leader, leader)
             grant.leader, grant.state = None, NOTHING
-        if ttl_ms or code or objects.links or objects.kept:
-            objects.settled(name, lead_id, outcome, 0 if code else ttl_ms, fingerprint_len)
+        if code or (not ttl_ms and objects.links):
+            objects.settled(name, lead_id, outcome, 0)
+        elif ttl_ms and request is None:
+            objects.settled(name, lead_id, outcome, ttl_ms, 0, fresh_until)
+        elif ttl_ms and request is not None:
+            # Only the library compares fingerprints, so a result that has one is never fresh for the fast path.
+            fresh_until = fresh_until - request.renew_before_ms / 1000 if request.fingerprint is None else 0.0
+            objects.settled(name, lead_id, outcome, ttl_ms + request.stale_for_ms, request.fingerprint_len, fresh_until)
         else:  # There are no followers, and nothing is cached.
             del objects.settling[lead_id]
     except BaseException:  # Ctrl-C has interrupted the completion.
@@ -512,7 +522,9 @@ def _lead_over_store(
             result.lost = TOO_LARGE
     if result.lost and renews:
         grant.state = ASKED  # The lead is cancelled, so the old result stays.
-        raise NotKept(f"{LOST}: {result.lost}")
+        log_failure(name, f"its result cannot be stored: {result.lost}")
+        reply[0] = result.value
+        return
     if result.lost:
         store_error = yield from _settle_unkept(table, grant, name, result, reply)
     if store_error is None or isinstance(store_error, Stale):

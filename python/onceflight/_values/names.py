@@ -51,6 +51,7 @@ KEY_LEN = 64 << 10  # This is the library's default max_key_len.
 READABLE_PREFIX_LEN = 100  # This many bytes of a longer key stay readable in logs and for operators.
 DEFAULT_KEY = b"\xffargs:"  # This separates the scope from the arguments in a default key of ``@dedupe``.
 REFERENCE = b"\xffreference:"  # This is the tag of the values that version 0.1.1 rejected.
+_SHORTENED = b"\xffsha256:"
 
 
 def _decimal(value: Decimal) -> str:
@@ -120,7 +121,12 @@ def _top_level(value: Any) -> bytes:
 
 def shortened(name: bytes) -> bytes:
     """Shortens a key that is longer than ``KEY_LEN``."""
-    return name[:READABLE_PREFIX_LEN] + b"\xffsha256:" + hashlib.sha256(name).hexdigest().encode()
+    return name[:READABLE_PREFIX_LEN] + _SHORTENED + hashlib.sha256(name).hexdigest().encode()
+
+
+def is_shortened_from(name: bytes, prefix: bytes) -> bool:
+    """Returns whether this is a shortened key whose readable part fits the prefix."""
+    return name.startswith(_SHORTENED, READABLE_PREFIX_LEN) and name.startswith(prefix[:READABLE_PREFIX_LEN])
 
 
 def is_default_key(name: bytes) -> bool:
