@@ -1,6 +1,6 @@
-"""Prints the nanoseconds of a cache hit through a decorator: decorators.py NAME COUNT, or decorators.py list.
+"""Prints the nanoseconds of a cache hit through a decorator: decorators.py NAME COUNT [KEYS], or decorators.py list.
 
-Each function takes an integer and an optional string, and the calls cycle through 1,000 cached keys.
+Each function takes an integer and an optional string, and the calls cycle through KEYS cached keys (1,000).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import time
 from importlib import import_module
 from typing import Any, Callable
 
-KEYS = 1000
+CAPACITY = 1 << 20
 TTL = 3600
 
 
@@ -33,12 +33,12 @@ def onceflight(fn: Callable[..., Any], **options: Any) -> Any:
 def cachetools() -> Any:
     """The condition makes concurrent calls with equal arguments wait for the first one."""
     package = import_module("cachetools")
-    return package.cached(package.TTLCache(2 * KEYS, TTL), condition=threading.Condition())(load)
+    return package.cached(package.TTLCache(CAPACITY, TTL), condition=threading.Condition())(load)
 
 
 def cashews() -> Any:
     cache = import_module("cashews").Cache()
-    cache.setup("mem://", size=2 * KEYS)
+    cache.setup("mem://", size=CAPACITY)
     return cache(ttl=TTL)(load_async)
 
 
@@ -47,13 +47,13 @@ CONTESTANTS: dict[str, Callable[[], Any]] = {
     "onceflight": lambda: onceflight(load),
     "onceflight key=": lambda: onceflight(load, key=lambda user, language="en": user),
     "cachetools": cachetools,
-    "async-lru": lambda: import_module("async_lru").alru_cache(2 * KEYS, ttl=TTL)(load_async),
+    "async-lru": lambda: import_module("async_lru").alru_cache(CAPACITY, ttl=TTL)(load_async),
     "cashews": cashews,
 }
 
 
-async def nanoseconds_per_call(call: Any, count: int) -> float:
-    users = [number % KEYS for number in range(count)]
+async def nanoseconds_per_call(call: Any, count: int, keys: int) -> float:
+    users = [number % keys for number in range(count)]
     is_async = inspect.isawaitable(first := call(0))
     if is_async:
         await first
@@ -67,10 +67,10 @@ async def nanoseconds_per_call(call: Any, count: int) -> float:
     return (time.perf_counter_ns() - start) / count
 
 
-async def measure(name: str, count: int) -> float:
+async def measure(name: str, count: int, keys: int = 1000) -> float:
     call = CONTESTANTS[name]()
-    await nanoseconds_per_call(call, 2 * KEYS)  # This fills the cache and warms up the interpreter.
-    return await nanoseconds_per_call(call, count)
+    await nanoseconds_per_call(call, 2 * keys, keys)  # This fills the cache and warms up the interpreter.
+    return await nanoseconds_per_call(call, count, keys)
 
 
 def print_installed() -> None:
@@ -87,4 +87,4 @@ if __name__ == "__main__":
     if sys.argv[1] == "list":
         print_installed()
     else:
-        print(f"{asyncio.run(measure(sys.argv[1], int(sys.argv[2]))):.2f}")
+        print(f"{asyncio.run(measure(sys.argv[1], *map(int, sys.argv[2:]))):.2f}")

@@ -38,9 +38,12 @@ def native(recorder: Recorder) -> None:
 def python(recorder: Recorder) -> None:
     recorder.compare({"python-run": "ns"}, python_cycles(recorder.scaled(50_000)))
 
-    script, hits = LANG / "decorators.py", recorder.scaled(20_000)
-    decorators = {name: program(sys.executable, script, name, hits) for name in installed(script)}
-    recorder.compare({"python-hit": "ns"}, decorators)
+    script = LANG / "decorators.py"
+    names = installed(script)
+    for keys in (1000, 100_000):
+        hits = max(recorder.scaled(20_000), keys)
+        decorators = {name: program(sys.executable, script, name, hits, keys) for name in names}
+        recorder.compare({"python-hit": "ns"}, decorators, n=keys)
 
     items = {"foreground": recorder.scaled(100_000), "background": recorder.scaled(10_000)}
     streams = {mode: program(sys.executable, LANG / "streams.py", mode, count) for mode, count in items.items()}
