@@ -223,6 +223,7 @@ class AgreementWithTheLibrary(unittest.TestCase):
                         self.assertIs(peek(key), expected)
         self.assertGreater(table._objects.hits.total(table._objects), 100)
         self.assertEqual(table.stats().evictions > 0, bool(options))
+        self.assertFalse(table._objects._has_warned, "a warning about the default byte limit")
 
     def test_seeded_histories(self):
         self.addCleanup(sys.setswitchinterval, sys.getswitchinterval())

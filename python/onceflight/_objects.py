@@ -120,6 +120,7 @@ class Objects:
         self.popularity = Popularity() if by_popularity else None
         self.hits = Hits()
         self.evictions = 0
+        self._has_evicted_by_size = False
         self._reserved: Dict[int, bytes] = {}  # by lead: the keys that the library may have cached before ``kept`` has
         self._at_most_once = at_most_once
         self._capacity = MAX_COMPLETED if capacity is None else capacity
@@ -329,6 +330,7 @@ class Objects:
         evicted: List[Outcome] = []
         while self._due and (self._entries() > self._capacity or self.bytes + self._native_bytes > self._max_bytes):
             has_expired = self._due[0][0] <= now()
+            self._has_evicted_by_size |= not has_expired and self.bytes + self._native_bytes > self._max_bytes
             key = None if has_expired or self.popularity is None else self.popularity.take_victim()
             victims = self._pop() if key is None else self._remove(key)
             evicted += victims
@@ -354,7 +356,7 @@ class Objects:
                 "this in-memory table has at_most_once and is full, so it evicts results before their TTL ends, and a "
                 "later call repeats their work. Raise max_completed and max_completed_bytes, or use a store"
             )
-        elif evicted and self.evictions and self._is_default_limit and self._entries() < self._capacity:
+        elif evicted and self._has_evicted_by_size and self._is_default_limit:
             self._warn("results are dropped before their time: together they take")
 
     def _warn(self, what: str) -> None:
