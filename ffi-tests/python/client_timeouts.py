@@ -2,9 +2,11 @@
 
 import socket
 import sys
+import threading
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from itertools import product
 from unittest import mock
@@ -138,19 +140,41 @@ class Threads(Case):
             self.accept(len(RESPONSE))
             self.assertEqual(future.result().content, b"green")
 
+    @contextmanager
+    def timeout_needs_a_follower(self, is_needed):
+        """Delays the leader's timeout until it coincides with a follower. Yields a function that says whether that has
+        yet to happen.
+
+        The leader's future cannot say so, because it completes later. A request that was sent in the meantime would
+        become the leader of a second connection.
+        """
+        extend_wait = SharedRequest.extend_wait
+        lock = threading.Lock()
+
+        def delayed(shared, until):
+            nonlocal is_needed
+            with lock:
+                is_needed = is_needed and not (time.monotonic() >= until and shared.followers())
+                return is_needed or extend_wait(shared, until)
+
+        def needs_follower():
+            with lock:
+                return is_needed
+
+        with mock.patch.object(SharedRequest, "extend_wait", delayed):
+            yield needs_follower
+
     def test_the_request_ends_with_its_last_caller(self):
         for prefix_len, count in product(PREFIX_LENGTHS, (1, 2)):
             for client, _, timeout in self.clients():
                 post = partial(self.pool.submit, client.post, self.url)
                 with self.subTest(client=client, prefix_len=prefix_len, count=count):
-                    with self.timeout_waits_for_a_follower() if count > 1 else mock.patch.dict({}):
-                        callers = [post(timeout=timeout(SHORT_TIMEOUT))]
+                    with self.timeout_needs_a_follower(count > 1) as needs_follower:
+                        leader = post(timeout=timeout(SHORT_TIMEOUT))
                         connection = self.accept(prefix_len)
-                        # A follower must be waiting when the leader times out.
-                        while count > 1 and not callers[0].done():
-                            callers.append(post(timeout=timeout(4 * SHORT_TIMEOUT)))
-                            self.assert_times_out(callers[-1])
-                        self.assert_times_out(callers[0])
+                        while needs_follower():
+                            self.assert_times_out(post(timeout=timeout(4 * SHORT_TIMEOUT)))
+                        self.assert_times_out(leader)
                     self.assert_closed(connection)
 
     def test_closed_stream_without_timeout_ends_immediately(self):
