@@ -87,4 +87,8 @@ if [[ $suite == nightly ]] && ! command -v cargo-deny >/dev/null; then
 fi
 
 # `make test` installs the Python tools concurrently with its build.
-[[ $suite == @(test|sanitize) ]] || scripts/tools.sh ffi-tests/python/packages-nightly.txt
+case $suite in
+test | sanitize) ;;
+nightly) scripts/tools.sh --newest ;;
+*) scripts/tools.sh ;;
+esac

@@ -3,7 +3,7 @@
 
 The lanes of a stage run concurrently, and the steps of a lane run in order. A failed step doesn't stop later steps.
 Each step's output is written to target/logs/SUITE, and is printed if the step fails. The final report has the duration
-of each step, the slowest tests, and the total as "N passed, N failed".
+of each step, the slowest tests, and the total as "N passed, N failed, N skipped".
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from suites import ROOT, SUITES, TARGET, Lane, Step
+from suites import ROOT, SUITES, TARGET, WITH_NEWEST_PACKAGES, Lane, Step
 
 SLOWEST = 10
 LINES_SHOWN = 400  # The maximum number of output lines that are printed for a failed step.
@@ -28,6 +28,9 @@ FAILURES_SHOWN = 10  # The maximum number of failures that the report lists per 
 # The summary line of cargo test, cargo-nextest, pytest or one of our scripts.
 COUNT = re.compile(r"^(?:\S.*[:.] | +Summary .* run: |(\d+ failed), )?(\d+) passed\b(.*)$", re.MULTILINE)
 FAILED_COUNT = re.compile(r"(\d+) (?:failed|timed out)")
+# Rust's test harness cannot skip a test at run time, so such a test prints this notice and counts as passed.
+SKIP_NOTICE = re.compile(r"^.*\S SKIPPED: ", re.MULTILINE)
+SKIPPED_COUNT = re.compile(r"(\d+) (?:skipped|ignored)")
 # A line that names a failure.
 FAILURE = re.compile(r"^.*\b(?:FAIL|FAILED|SUBFAILED|ERROR|TIMEOUT|SIG[A-Z]+|SUMMARY)\b.*$", re.MULTILINE)
 # A test's duration and name, as cargo-nextest or pytest prints them.
@@ -42,7 +45,8 @@ class Result:
     cpu_seconds: float = 0
     passed: int = 0
     failed: int = 0
-    skipped: str = ""
+    skipped: int = 0
+    skip_reason: str = ""  # This is set if the whole step was skipped.
 
 
 running: set[subprocess.Popen[bytes]] = set()
@@ -50,7 +54,7 @@ running: set[subprocess.Popen[bytes]] = set()
 
 def run(step: Step, log: Path) -> Result:
     if subprocess.run(["bash", "-c", step.need], capture_output=True).returncode:
-        return Result(step.name, "", skipped=f"skipped because `{step.need}` failed")
+        return Result(step.name, "", skipped=1, skip_reason=f"skipped because `{step.need}` failed")
     started = time.monotonic()
     overrides = {name: value for name, value in os.environ.items() if name.startswith("ONCEFLIGHT_")}
     with tempfile.TemporaryDirectory() as scratch, log.open("wb") as file:
@@ -71,8 +75,12 @@ def run(step: Step, log: Path) -> Result:
     counts = COUNT.findall(output) or [("", int(code == 0), "")]  # A step without a summary is one test.
     failed = sum(int(number) for before, _, after in counts for number in FAILED_COUNT.findall(before + after))
     passed = sum(int(number) for _, number, _ in counts)
+    skipped = sum(int(number) for _, _, after in counts for number in SKIPPED_COUNT.findall(after))
+    notices = len(set(SKIP_NOTICE.findall(output)))
+    passed -= notices
+    skipped += notices
     seconds, cpu_seconds = time.monotonic() - started, used.ru_utime + used.ru_stime
-    return Result(step.name, output, seconds, cpu_seconds, passed, failed or int(code != 0))
+    return Result(step.name, output, seconds, cpu_seconds, passed, failed or int(code != 0), skipped)
 
 
 def run_lane(lane: Lane, logs: Path, results: list[Result]) -> None:
@@ -83,7 +91,7 @@ def run_lane(lane: Lane, logs: Path, results: list[Result]) -> None:
         if result.failed:
             log_line("\n".join([f"output of {step.name}:", *result.output.splitlines()[-LINES_SHOWN:]]))
         log_line(
-            f"{step.name} {result.skipped or ('FAILED' if result.failed else 'passed')} after {result.seconds:.0f} s"
+            f"{step.name} {result.skip_reason or ('FAILED' if result.failed else 'passed')} after {result.seconds:.0f} s"
         )
 
 
@@ -94,10 +102,10 @@ def log_line(text: str) -> None:
 
 def report(results: list[Result]) -> bool:
     """Prints the report. Returns True if at least one test ran and none failed."""
-    print(f"\n{'step':24} {'seconds':>8} {'of CPU':>8} {'passed':>8} {'failed':>8}")
+    print(f"\n{'step':24} {'seconds':>8} {'of CPU':>8} {'passed':>8} {'failed':>8} {'skipped':>8}")
     for result in results:
         times = f"{result.seconds:8.0f} {result.cpu_seconds:8.0f}"
-        print(f"{result.step:24} {times} {result.passed:8} {result.failed:8} {result.skipped}")
+        print(f"{result.step:24} {times} {result.passed:8} {result.failed:8} {result.skipped:8} {result.skip_reason}")
     tests = {(float(seconds), name) for result in results for seconds, name in TEST_TIME.findall(result.output)}
     print("\nslowest tests")
     for duration, name in sorted(tests, reverse=True)[:SLOWEST]:
@@ -108,7 +116,8 @@ def report(results: list[Result]) -> bool:
             lines = dict.fromkeys(line.strip() for line in FAILURE.findall(result.output))  # This removes duplicates.
             print("\n".join(list(lines)[:FAILURES_SHOWN]))
     passed, failed = sum(result.passed for result in results), sum(result.failed for result in results)
-    print(f"\nin {time.monotonic() - STARTED:.0f} s:\n{passed} passed, {failed} failed")
+    skipped = sum(result.skipped for result in results)
+    print(f"\nin {time.monotonic() - STARTED:.0f} s:\n{passed} passed, {failed} failed, {skipped} skipped")
     return passed > 0 and failed == 0
 
 
@@ -117,6 +126,8 @@ def main() -> None:
     known = [step.name for stage in SUITES.get(suite, []) for lane in stage for step in lane]
     if not known or not set(names) <= set(known):
         sys.exit(f"usage: suite.py {'|'.join(SUITES)} [STEP...]\n{suite} has the steps {' '.join(known)}")
+    if suite in WITH_NEWEST_PACKAGES:
+        os.environ["ONCEFLIGHT_NEWEST_PACKAGES"] = "1"  # This keeps a step from restoring the pinned versions.
     logs = TARGET / "logs" / suite
     logs.mkdir(parents=True, exist_ok=True)
     results: list[Result] = []

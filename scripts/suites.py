@@ -8,6 +8,7 @@ import os
 import re
 import subprocess
 from collections.abc import Mapping, Sequence
+from configparser import ConfigParser
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -55,6 +56,15 @@ WARNINGS = f"""
     {BUILD.command} --color never 2>&1 | tee $SCRATCH/output
     ! grep -q ^warning $SCRATCH/output"""
 
+CONTRACT = "tests/contract/run.py --lib-dir $TARGET/debug"
+# The scenarios run over the network stores and against the previous release. Random scenarios compare the releases.
+WHOLE_CONTRACT = f"""
+    cargo build --locked {PACKAGES} --all-features --lib --example contract_adapter
+    tests/contract/previous.sh $TARGET/previous
+    {CONTRACT} --stores postgres mysql redis redis-cluster memcached
+    {CONTRACT} --previous $TARGET/previous
+    ONCEFLIGHT_SEED=${{ONCEFLIGHT_SEED:-$RANDOM}} {CONTRACT} --previous $TARGET/previous --random 100"""
+
 # These steps start their own servers, because their keys overlap with those of the concurrent Rust tests.
 SERVERS = "env -u ONCEFLIGHT_TEST_SERVERS scripts/servers.sh run"
 
@@ -69,23 +79,32 @@ def c_tests(libraries: str, options: str = "") -> Lane:
 
 
 # These files start first, so that the run doesn't end with one of them running alone.
-SLOWEST_PYTHON_TESTS = (
-    "sqlalchemy django http_clients framework_conformance store wsgi_conformance memory_limit asgi_conformance stale"
-).split()
+SLOWEST_PYTHON_TESTS = """
+    django_cases flask_transaction_cases client_rules test_django test_framework_conformance test_store
+    test_wsgi_conformance test_memory_limit test_asgi_conformance test_stale""".split()
+
+
+def python_test_files() -> list[str]:
+    """Returns the names of the files that pytest collects, with the slowest ones first."""
+    settings = ConfigParser()
+    settings.read(ROOT / "pytest.ini")
+    patterns = settings["pytest"]["python_files"].split()
+    files = {path.stem for pattern in patterns for path in (ROOT / "ffi-tests/python").glob(pattern)}
+    return [f"{name}.py" for name in (*SLOWEST_PYTHON_TESTS, *sorted(files.difference(SLOWEST_PYTHON_TESTS)))]
 
 
 def python_tests(libraries: str, options: str = "") -> Step:
     """Runs pytest on four files at a time. Each has its own process, because many tests fork or change global state."""
-    files = {path.stem.removeprefix("test_") for path in (ROOT / "ffi-tests/python").glob("test_*.py")}
-    names = [*SLOWEST_PYTHON_TESTS, *sorted(files.difference(SLOWEST_PYTHON_TESTS))]
-    # pytest exits with 5 if all tests of a file are deselected.
+    runs = [f"django_cases.py --django-database={database}" for database in ("postgres", "mysql")]
+    lines = "\n".join([*runs, *python_test_files()])
+    # pytest exits with 5 if a file has no selected test.
     command = f"""
-        export ONCEFLIGHT_LIBRARY={libraries}/libonceflight.so ONCEFLIGHT_TEST_WSGI_PYTHON=$TARGET/tools/bin/python
-        {SERVERS} xargs -P4 -n1 bash -c '
-            $TARGET/tools/bin/pytest -q --tb=short --durations=3 {options} ffi-tests/python/test_$0.py >$SCRATCH/$0 2>&1
+        export ONCEFLIGHT_LIBRARY={libraries}/libonceflight.so
+        {SERVERS} xargs -P4 -L1 bash -c '
+            $TARGET/tools/bin/pytest -q --tb=short --durations=3 {options} ffi-tests/python/$0 "$@" >$SCRATCH/$0$1 2>&1
             status=$?
-            flock $SCRATCH cat $SCRATCH/$0
-            ((status == 0 || status == 5))' <<<'{" ".join(names)}'"""
+            flock $SCRATCH cat $SCRATCH/$0$1
+            ((status == 0 || status == 5))' <<<'{lines}'"""
     return Step("python", command, {"COLUMNS": "400"})
 
 
@@ -109,6 +128,7 @@ TEST: Sequence[Stage] = [
         [python_tests("$TARGET/debug")],
         [
             *c_tests("$TARGET/debug"),
+            Step("contract", CONTRACT),
             Step("documents", "scripts/check_docs.py --lib-dir $TARGET/debug"),
             Step("transcripts", "scripts/check_transcripts.py --lib-dir $TARGET/debug"),
             Step("docs", "RUSTDOC=$PWD/scripts/rustdoc.sh cargo test --locked --all-features --doc", LINTED),
@@ -246,7 +266,7 @@ def soak() -> Lane:
         return Step(f"soak-rust-{number}", f"{TESTS} --release --all-features --test-threads 16", other)
 
     release = "cargo test --locked --release --no-fail-fast"
-    crash = f"{release} --features stores --test crash -- --nocapture"
+    crash = f"{release} --features stores,capi-core --test crash -- --nocapture"
     return [
         step("models", MODELS, "ONCEFLIGHT_SCHEDULES"),
         step("stress", f"{release} --test table -- stress::", "ONCEFLIGHT_STRESS"),
@@ -361,6 +381,7 @@ NIGHTLY: Sequence[Stage] = [
         ],
         [
             Step("rust", f"{TESTS} --all-features --profile nightly", LONGER),
+            Step("contract", WHOLE_CONTRACT),
             Step("models", MODELS, LONGER),
             Step("page", "python3 tests/proxy/page.py $TARGET/debug/onceflight"),
             Step("machines", "tests/run/machines.sh $TARGET/debug/onceflight", need=ROOT_ONLY),
@@ -394,3 +415,5 @@ SUITES: Mapping[str, Sequence[Stage]] = {
     # The mutation tests start their own servers, because their keys overlap with those of the randomized tests.
     "soak": [[[Step("mutations", f"BASE= env -u ONCEFLIGHT_TEST_SERVERS {MUTATIONS}")], soak()]],
 }
+# scripts/setup.sh installs the newest Python packages for these suites. The others use the pinned versions.
+WITH_NEWEST_PACKAGES = ("nightly",)

@@ -2,7 +2,7 @@
 # Checks typed_program.py with mypy --strict and pyright.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-scripts/tools.sh ffi-tests/python/packages-nightly.txt
+[[ -n ${ONCEFLIGHT_NEWEST_PACKAGES:-} ]] || scripts/tools.sh --newest
 tools=${CARGO_TARGET_DIR:-target}/tools/bin
 
 "$tools/mypy" --strict ffi-tests/python/typed_program.py

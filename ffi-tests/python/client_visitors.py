@@ -60,14 +60,18 @@ class Sites(unittest.TestCase):
         from django.conf import settings
         from django.core.asgi import get_asgi_application
         from django.http import HttpResponse
-        from django.test import Client
+        from django.test import Client, override_settings
         from django.urls import path
 
         class Urls:
             urlpatterns = [path("", lambda request: HttpResponse(self.add_to_cart()))]
 
-        settings.configure(ALLOWED_HOSTS=["testserver"], ROOT_URLCONF=Urls)
+        if not settings.configured:
+            settings.configure()
         django.setup()
+        overrides = override_settings(ALLOWED_HOSTS=["testserver"], ROOT_URLCONF=Urls, MIDDLEWARE=[])
+        overrides.enable()
+        self.addCleanup(overrides.disable)
         self.setUp()  # The client detects Django only if it is created after Django is set up.
         wsgi = contextvars.copy_context()
         wsgi.run(self.check, lambda headers: Client(headers=headers).get("/").content.decode())

@@ -4,9 +4,11 @@ The library under test is $ONCEFLIGHT_LIBRARY, or else target/release/liboncefli
 server run if its URL is set, as it is under `scripts/servers.sh run`.
 """
 
+import importlib.util
 import os
 import re
 import sys
+from unittest import mock
 
 import pytest
 
@@ -29,6 +31,8 @@ NIGHTLY = re.compile(
     """,
     re.VERBOSE,
 )
+# Only these classes of django_cases.py depend on the database. The others test how requests are read.
+DJANGO_ON_SERVERS = {"Commits", "Payments", "LongViews", "Outage"}
 
 
 def pytest_addoption(parser):
@@ -36,6 +40,12 @@ def pytest_addoption(parser):
         "--all",
         action="store_true",
         help="also run the nightly tests and repeat store tests on every server; needs packages-nightly.txt",
+    )
+    parser.addoption(
+        "--django-database",
+        choices=["sqlite", "postgres", "mysql"],
+        default="sqlite",
+        help="the database of django_cases.py; a process can configure Django only once",
     )
 
 
@@ -45,13 +55,57 @@ def pytest_configure(config):
     # The tests start hundreds of processes, each of which would otherwise compile the package again.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     sys.dont_write_bytecode = False
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # Otherwise numpy's extra threads would spin.
+    # Tests that start a server run it in this environment, which has the frameworks.
+    if importlib.util.find_spec("gunicorn"):
+        os.environ.setdefault("ONCEFLIGHT_TEST_WSGI_PYTHON", sys.executable)
     # This puts the package on the path, which a test file may import before anything else.
     import support  # noqa: F401
 
 
+def pytest_collectstart(collector):
+    """Sets up Django for django_cases.py, which imports models."""
+    if not isinstance(collector, pytest.Module) or collector.path.name != "django_cases.py":
+        return
+    import django
+
+    # The variables are removed again, because other tests start Django with their own settings.
+    variables = {"DJANGO_SETTINGS_MODULE": "django_site"}
+    database = collector.config.getoption("--django-database").upper()
+    if database != "SQLITE":
+        if f"ONCEFLIGHT_TEST_{database}" not in os.environ:
+            pytest.exit("--django-database needs a server: run pytest under `scripts/servers.sh run`", returncode=4)
+        variables[f"DJANGO_SITE_{database}"] = os.environ[f"ONCEFLIGHT_TEST_{database}"]
+    with mock.patch.dict(os.environ, variables):
+        django.setup()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def module_environment(request):
+    """Provides what Django's test runner would for django_cases.py, and speeds up the tests of the HTTP clients."""
+    name = request.path.name
+    if name == "django_cases.py":
+        from django.test import utils
+
+        utils.setup_test_environment()
+        databases = utils.setup_databases(verbosity=0, interactive=False, serialized_aliases=())
+        yield
+        utils.teardown_databases(databases, verbosity=0)
+        utils.teardown_test_environment()
+    elif name.startswith("client_") or name.endswith("_example.py"):
+        # No such test needs a certificate, and each httpx client would otherwise load all of them.
+        with mock.patch.dict(os.environ, SSL_CERT_FILE="", SSL_CERT_DIR=str(request.path.parent)):
+            yield
+    else:
+        yield
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
+    is_django_on_server = config.getoption("--django-database") != "sqlite"
     for item in items:
+        if is_django_on_server and item.path.name == "django_cases.py" and item.cls.__name__ not in DJANGO_ON_SERVERS:
+            item.add_marker(pytest.mark.nightly)
         if item.cls and NIGHTLY.match(f"{item.cls.__module__}.{item.cls.__name__}.{item.name}"):
             item.add_marker(pytest.mark.nightly)
     if not config.getoption("--all"):

@@ -1,4 +1,4 @@
-"""Tests numpy arrays and pandas dataframes as keys and results. test_memory_limit.py runs this file."""
+"""Tests numpy arrays and pandas dataframes as keys and results."""
 
 import gc
 import unittest

@@ -1,4 +1,4 @@
-"""Tests of onceflight.django, which test_django.py runs with Django's own test runner."""
+"""Tests of onceflight.django. conftest.py sets up Django and its test database."""
 
 import re
 import socket

@@ -15,9 +15,14 @@ ROOT_URLCONF = "django_views"
 DEBUG = False
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
 # Creating Django's own tables directly is faster than running their migrations.
-MIGRATION_MODULES = dict.fromkeys(("admin", "auth", "contenttypes", "sessions")) if "test" in sys.argv else {}
+MIGRATION_MODULES = dict.fromkeys(("admin", "auth", "contenttypes", "sessions")) if "pytest" in sys.modules else {}
 LOGIN_URL = "/admin/login/"
-LOGGING = {"version": 1, "handlers": {"none": {"class": "logging.NullHandler"}}, "root": {"handlers": ["none"]}}
+LOGGING = {
+    "version": 1,
+    "disable_existing_loggers": False,
+    "handlers": {"none": {"class": "logging.NullHandler"}},
+    "root": {"handlers": ["none"]},
+}
 if url := os.environ.get("DJANGO_SITE_POSTGRES") or os.environ.get("DJANGO_SITE_MYSQL"):
     from urllib.parse import unquote, urlsplit
 

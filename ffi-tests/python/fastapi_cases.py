@@ -1,4 +1,4 @@
-"""Tests how @once reads requests and responds in FastAPI and Starlette. test_sqlalchemy.py runs this file."""
+"""Tests how @once reads requests and responds in FastAPI and Starlette."""
 
 import asyncio
 import contextvars

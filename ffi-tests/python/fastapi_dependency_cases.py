@@ -1,4 +1,4 @@
-"""Tests how @once interacts with the dependencies of a FastAPI endpoint. test_sqlalchemy.py runs this file."""
+"""Tests how @once interacts with the dependencies of a FastAPI endpoint."""
 
 import functools
 import threading

@@ -1,4 +1,4 @@
-"""Tests how @once treats the sessions that FastAPI dependencies provide. test_sqlalchemy.py runs this file."""
+"""Tests how @once treats the sessions that FastAPI dependencies provide."""
 
 import asyncio
 import sqlite3

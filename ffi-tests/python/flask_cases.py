@@ -1,4 +1,4 @@
-"""Tests how @once reads requests and responds in Flask. test_sqlalchemy.py runs this file."""
+"""Tests how @once reads requests and responds in Flask."""
 
 import io
 import os

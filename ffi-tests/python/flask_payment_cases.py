@@ -1,4 +1,4 @@
-"""Tests `lock=` and `repeatable=True` with a SQLAlchemy session in each database. test_sqlalchemy.py runs this file."""
+"""Tests `lock=` and `repeatable=True` with a SQLAlchemy session in each database."""
 
 import sqlite3
 from contextlib import closing

@@ -1,4 +1,4 @@
-"""Tests how @once treats a Flask view's commits in each database. test_sqlalchemy.py runs this file."""
+"""Tests how @once treats a Flask view's commits in each database."""
 
 import sqlite3
 import sys

@@ -1,4 +1,4 @@
-"""Tests values of Django, Werkzeug and Pydantic as keys. test_keys.py runs this file."""
+"""Tests values of Django, Werkzeug and Pydantic as keys."""
 
 import unittest
 from functools import cached_property
@@ -10,7 +10,8 @@ from werkzeug.datastructures import CombinedMultiDict, ImmutableMultiDict
 
 from onceflight._values.names import to_name
 
-settings.configure()
+if not settings.configured:
+    settings.configure()
 
 
 class Prompt(BaseModel):

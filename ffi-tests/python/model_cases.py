@@ -1,4 +1,4 @@
-"""Tests Pydantic models and numpy arrays as stored results. test_libraries.py runs this file."""
+"""Tests Pydantic models and numpy arrays as stored results."""
 
 import enum
 import functools

@@ -1,4 +1,4 @@
-"""Tests the operations of onceflight/_once/records.py in each database. test_sqlalchemy.py runs this file."""
+"""Tests the operations of onceflight/_once/records.py in each database."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""Runs django_cases.py with Django's test runner, and kills the example shop's workers under load."""
+"""Kills the workers of the Django example under load. The single-process tests are in django_cases.py."""
 
 import http.cookiejar
 import os
@@ -15,16 +15,12 @@ from pathlib import Path
 import wsgi_servers
 
 from capi import LIBRARY
-from stores import ALL, SERVERS, Sqlite
+from stores import SERVERS, Sqlite
 from support import PATIENCE, ROOT, Thread
 
 HERE = Path(__file__).resolve().parent
 PATH = f"{ROOT / 'python'}:{HERE}:{ROOT / 'examples' / 'django_shop'}"
 COMMAND = ["-m", "gunicorn", "--bind", "127.0.0.1:0", "--workers", "2", "shop.wsgi:application"]
-# Only these classes depend on the database. The others test how requests are read.
-ON_SERVERS = (
-    ["django_cases"] if ALL else [f"django_cases.{it}" for it in ("Commits", "Payments", "LongViews", "Outage")]
-)
 ORDERS = 10
 
 
@@ -79,23 +75,6 @@ class Browser:
             # A page without a polling form asks the customer to submit the same form again.
             fields = hidden_fields(body) or fields
             time.sleep(0.05)
-
-
-class Cases(unittest.TestCase):
-    def check(self, *cases, **settings):
-        done = django("test", "--settings=django_site", *cases, **settings)
-        self.assertEqual(done.returncode, 0, done.stdout)
-
-    def test_cases_pass_on_sqlite(self):
-        self.check("django_cases")
-
-    @unittest.skipUnless("Postgres" in SERVERS, "no Postgres")
-    def test_on_postgres(self):
-        self.check(*ON_SERVERS, DJANGO_SITE_POSTGRES=SERVERS["Postgres"])
-
-    @unittest.skipUnless("Mysql" in SERVERS, "no MariaDB")
-    def test_on_mysql(self):
-        self.check(*ON_SERVERS, DJANGO_SITE_MYSQL=SERVERS["Mysql"])
 
 
 # Another connection commits between the first read and the first write of a short transaction.

@@ -1,8 +1,6 @@
 """Tests the accepted types and the encodings of keys, principals, payloads and responses."""
 
 import enum
-import os
-import subprocess
 import sys
 import uuid
 from collections import OrderedDict, defaultdict
@@ -15,16 +13,13 @@ from pathlib import Path
 from types import ModuleType, SimpleNamespace
 from unittest import TestCase, main, mock
 
-from wsgi_servers import HERE, python
-
 from onceflight import Table, dedupe, fingerprint, request_key
 from onceflight._common.keys import to_key
 from onceflight._values.names import shortened, to_name
 from onceflight.wsgi import Idempotency
 
-from capi import LIBRARY
 from stores import Sqlite, on_every_store
-from support import PATIENCE, ROOT, onceflight
+from support import onceflight
 
 ID = uuid.UUID("12345678-1234-5678-1234-567812345678")
 
@@ -285,14 +280,6 @@ class Equality(TestCase):
         ):
             with self.subTest(one):
                 self.assertEqual(to_name(one), to_name(other))
-
-    def test_framework_values_are_keys(self):
-        if python() is None:
-            self.skipTest("the test packages are not installed")
-        environment = dict(os.environ, ONCEFLIGHT_LIBRARY=LIBRARY, PYTHONPATH=str(ROOT / "python"))
-        command = [python(), str(HERE / "key_cases.py")]
-        done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=5 * PATIENCE)
-        self.assertEqual(done.returncode, 0, done.stderr)
 
     def test_dicts_of_earlier_releases_keep_their_bytes(self):
         for key in (OrderedDict(b=None, a="x"), defaultdict(list, a="x", b=None)):

@@ -1,4 +1,4 @@
-"""Runs the tests that need Pydantic, numpy, joblib or Dask in the environment that has them."""
+"""Tests that the worker processes of joblib and Dask share results."""
 
 import os
 import subprocess
@@ -25,9 +25,6 @@ class Libraries(Sqlite, unittest.TestCase):
         self.assertEqual(
             sorted(self.output("pool_script.py", pool, self.url).split()), ["report-1", "report-2", "sales-3"]
         )
-
-    def test_models_and_arrays_round_trip(self):
-        self.output("model_cases.py")
 
     @unittest.skipUnless(ALL, "needs packages-nightly.txt")
     def test_joblib_workers_share_results(self):

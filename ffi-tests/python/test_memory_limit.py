@@ -2,19 +2,12 @@
 
 import gc
 import logging
-import os
-import subprocess
 import tracemalloc
 import unittest
 from array import array
 from dataclasses import dataclass
 
-from wsgi_servers import HERE, python
-
 from onceflight import Table
-
-from capi import LIBRARY
-from support import PATIENCE, ROOT
 
 LIMIT = 1 << 20
 LENGTH = 64_000
@@ -139,17 +132,6 @@ class Objects(Limits):
 
         with Table(completed_ttl=3600) as table:
             self.assertIs(table.run("k", Broken), table.run("k", self.fail))
-
-
-class Libraries(unittest.TestCase):
-    def test_numpy_and_pandas_results_are_measured(self):
-        if python() is None:
-            self.skipTest("the test packages are not installed")
-        environment = dict(os.environ, ONCEFLIGHT_LIBRARY=LIBRARY, PYTHONPATH=str(ROOT / "python"))
-        environment["OPENBLAS_NUM_THREADS"] = "1"  # Otherwise numpy's extra threads would spin.
-        command = [python(), str(HERE / "dataframe_cases.py")]
-        done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=5 * PATIENCE)
-        self.assertEqual(done.returncode, 0, done.stderr)
 
 
 if __name__ == "__main__":
