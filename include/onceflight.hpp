@@ -68,6 +68,7 @@
 #include <cstdlib>
 #include <exception>
 #include <functional>
+#include <initializer_list>
 #include <memory>
 #include <new>
 #include <optional>
@@ -171,6 +172,9 @@ public:
     /// process receive WorkFailed instead. Exceptions are never cached: the next call runs the work
     /// again, unless the table has `at_most_once`.
     ///
+    /// With `renew_before` and no `stale_for`, a caller whose refresh throws receives the old result
+    /// if that has not expired, and the failure is logged.
+    ///
     /// The leader always receives its own result, even if it could not be shared or stored. See
     /// Ran::role and Ran::kept.
     template <typename Work, typename Key = Request>
@@ -184,13 +188,22 @@ public:
 
     /// Returns the cached bytes of a key, if any. This never waits and never takes the lead.
     ///
-    /// Fails with ONCEFLIGHT_E_INVALID if an object is cached, with ONCEFLIGHT_E_NOT_KEPT if the
-    /// result was too large, and with ONCEFLIGHT_E_UNSUPPORTED if the table has a store.
+    /// Fails with ONCEFLIGHT_E_INVALID if an object other than a string or a Body is cached, with
+    /// ONCEFLIGHT_E_NOT_KEPT if the result was too large, and with ONCEFLIGHT_E_UNSUPPORTED if the
+    /// table has a store.
     [[nodiscard]] Fallible<std::optional<Response>> get(std::string_view key) const;
 
     /// Returns the cached object of a key, or null: `table.get<Level>("forest")`.
     ///
-    /// Fails with ONCEFLIGHT_E_INVALID if the cached result is not a `T`.
+    /// Here and in `run`, a result can be read in another form than it was cached in:
+    ///
+    /// | cached as | can also be read as |
+    /// |-|-|
+    /// | bytes, `std::string` or Body | any of these, which copies the bytes |
+    /// | a `std::shared_ptr` or `std::unique_ptr` to a `T`, unless it is null | `T` |
+    /// | anything that can be read as `T` | `std::shared_ptr<const T>` |
+    ///
+    /// Fails with ONCEFLIGHT_E_INVALID if the cached result cannot be read as a `T`.
     template <typename T>
     [[nodiscard]] Fallible<std::shared_ptr<const T>> get(std::string_view key) const;
 
@@ -213,6 +226,16 @@ public:
     /// result, but that result is not cached.
     Fallible<void> forget(std::string_view key) const;
 
+    /// Removes a key's cached result only if it is still `seen`, such as a token that a server has
+    /// rejected. A newer result and a running refresh are left alone, so callers that all find the
+    /// same result invalid cause one refresh.
+    ///
+    /// `seen` is what `run` returned, or its value. Bytes are compared by content. An object matches
+    /// if it is the cached object itself, or equal to it by `operator==`. The errors are those of
+    /// `get`.
+    template <typename Seen>
+    Fallible<void> forget_if(std::string_view key, const Seen &seen) const;
+
     /// Forgets every key of an in-memory table. This is atomic for each key, not for the table.
     Fallible<void> clear() const;
 
@@ -220,9 +243,10 @@ public:
     /// if the work does not fit into one function call.
     [[nodiscard]] Fallible<Outcome> begin(const Request &request) const;
 
-    /// Like the constructors, but reports errors when exceptions are disabled.
-    [[nodiscard]] static Fallible<Table> create();
-    /// @copydoc create()
+    // Programs take the addresses of `create` and `close_wait`, so neither may be overloaded. Their
+    // default arguments are in their definitions, where the types are complete.
+
+    /// Like the constructors, but reports errors when exceptions are disabled. `options` is optional.
     [[nodiscard]] static Fallible<Table> create(const Options &options);
 
     /// Opens a store-backed table, such as `sqlite:PATH`. See onceflight_table_open.
@@ -235,8 +259,8 @@ public:
 
     /// Closes the table, and waits for destructors that are running on the library's threads. Call
     /// this before you destroy anything that those destructors use.
-    Fallible<void> close_wait() const;
-    /// Like `close_wait()`, but fails with ONCEFLIGHT_E_TIMEOUT after `wait`.
+    ///
+    /// Fails with ONCEFLIGHT_E_TIMEOUT after `wait`, which defaults to `forever`.
     Fallible<void> close_wait(Duration wait) const;
 
     /// Returns the table's counters.
@@ -264,12 +288,14 @@ private:
     template <typename Work>
     Fallible<Answer> produce_bytes(onceflight_lead id, Work &&work, const char *caller) const;
     static Fallible<Answer> receive_bytes(std::int32_t outcome, onceflight_response *owned);
+    Fallible<Response> find(std::string_view key) const;
     template <typename Object, typename Key, typename Make>
     Fallible<Result<Object>> run_object(Key &&request, const char *caller, const Make &make) const;
-    template <typename Make>
-    static auto attempt(Lead &lead, bool stored, const char *caller, const Make &make) -> decltype(make(lead));
-    static void fail(Lead &lead, std::string_view text, std::unique_ptr<detail::Shared> failure,
-                     const char *caller) noexcept;
+    template <typename Make, typename Recover>
+    static auto attempt(Lead &lead, bool stored, const char *caller, const Make &make, const Recover &recover)
+        -> decltype(make(lead));
+    static Response fail(Lead &lead, std::string_view text, std::unique_ptr<detail::Shared> failure,
+                         const char *caller) noexcept;
     static Fallible<Ran> finish(Lead &lead, std::int32_t code, std::int32_t status, std::uint64_t followers);
 
     Handle handle_;
@@ -579,7 +605,7 @@ private:
 using std::chrono::milliseconds;
 
 /// The duration that means "no limit".
-inline constexpr milliseconds forever = milliseconds::max();
+inline constexpr milliseconds forever = (milliseconds::max)();
 
 namespace detail {
 
@@ -783,6 +809,9 @@ public:
     /// Limits the total size of cached results. An object counts as a few bytes unless it is given
     /// a weight: see Cached.
     Options &max_completed_bytes(std::uint64_t bytes) { return set(onceflight_options_set_max_completed_bytes, bytes); }
+    /// Makes a full table evict rarely used results first, instead of those that expire soonest.
+    /// This suits a cache, and cannot be combined with `at_most_once` or a store.
+    Options &evict_by_popularity(bool on = true) { return set(onceflight_options_set_evict_by_popularity, on ? 1 : 0); }
     /// Limits the length of a key.
     Options &max_key_len(std::uint64_t bytes) { return set(onceflight_options_set_max_key_len, bytes); }
     /// Limits the length of a result that is a string or a Body.
@@ -861,7 +890,8 @@ struct Request {
     }
 };
 
-/// An object with its own TTL and weight. Return it from the work that you pass to Table::run.
+/// An object with its own TTL and weight. Return it from the work that you pass to Table::run. By
+/// default, a `std::string` or a Body weighs its length, and any other object weighs nothing.
 ///
 /// @code
 /// const auto image = table.run(path, [&] {
@@ -894,9 +924,19 @@ private:
     {
     }
 
+    static std::size_t default_weight([[maybe_unused]] const T &object) noexcept
+    {
+        if constexpr (std::is_same_v<const T, const std::string>)
+            return object.size();
+        else if constexpr (std::is_same_v<const T, const Body>)
+            return object.data.size();
+        else
+            return 0;
+    }
+
     std::shared_ptr<const T> object_;
     std::uint64_t ttl_ms_ = ONCEFLIGHT_DEFAULT;
-    std::size_t weight_ = 0;
+    std::size_t weight_ = default_weight(*object_);
 };
 
 /// @}
@@ -1542,10 +1582,10 @@ struct Shared {
 
     /// Returns null if the response has no object of type `T`.
     template <typename T>
-    static std::shared_ptr<const T> get(const onceflight_response *response) noexcept
+    static std::shared_ptr<const T> get(const onceflight_response *response, Type expected = Type::of<T>()) noexcept
     {
         const auto *shared = in(response);
-        return shared && shared->type == Type::of<T>() ? std::static_pointer_cast<const T>(shared->object) : nullptr;
+        return shared && shared->type == expected ? std::static_pointer_cast<const T>(shared->object) : nullptr;
     }
 
     Type type;
@@ -1664,24 +1704,147 @@ inline Fallible<void> check_failure(const Response &response)
     return Fallible<void>();
 }
 
-/// Fails if the response carries an object or an error instead of bytes.
-inline Fallible<void> check_bytes(const Response &response)
+/// Returns the `T` that the response's object points to, if that object is a `Pointer`.
+template <typename T, typename Pointer>
+std::shared_ptr<const T> pointee_of(const Response &response) noexcept
 {
-    ONCEFLIGHT_TRY(check_failure(response));
-    if (Shared::in(response.get()) != nullptr)
-        ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "this key has an object as its result: use another key for each type"));
-    return Fallible<void>();
+    const auto pointer = Shared::get<Pointer>(response.get());
+    return pointer ? std::shared_ptr<const T>(pointer, pointer->get()) : nullptr;
 }
 
-/// Returns the response's object, which must be a `T`.
+/// Returns the `T` that the response's object owns through a smart pointer, or null.
+template <typename T>
+std::shared_ptr<const T> owned_object_of(const Response &response) noexcept
+{
+    std::shared_ptr<const T> object;
+    if constexpr (!std::is_array_v<T>) {
+        for (const auto read : {pointee_of<T, std::shared_ptr<T>>, pointee_of<T, std::shared_ptr<const T>>,
+                                pointee_of<T, std::unique_ptr<T>>, pointee_of<T, std::unique_ptr<const T>>}) {
+            if (!object)
+                object = read(response);
+        }
+    }
+    return object;
+}
+
+/// Returns the `T` that is the response's object or is owned by it, or null.
+template <typename T>
+std::shared_ptr<const T> find_object(const Response &response) noexcept
+{
+    const auto object = Shared::get<T>(response.get());
+    return object ? object : owned_object_of<T>(response);
+}
+
+/// Returns a copy of the response's bytes, or of its object if that is a string or a Body.
+inline std::optional<Body> copy_body(const Response &response)
+{
+    if (Shared::in(response.get()) == nullptr)
+        return Body{response.status(), std::string(response.body())};
+    if (const auto text = find_object<std::string>(response))
+        return Body{0, *text};
+    if (const auto body = find_object<Body>(response))
+        return *body;
+    return std::nullopt;
+}
+
+/// Like `copy_body`, but fails if the response has an object of another type.
+[[gnu::cold]] inline Fallible<Body> body_of_object(const Response &response)
+{
+    auto body = copy_body(response);
+    if (!body)
+        ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "this key has an object as its result: use another key for each type"));
+    return *std::move(body);
+}
+
+/// `type` is `T` for `std::shared_ptr<const T>`. A pointer to a mutable `T` is excluded, because it
+/// would let one caller change an object that the others read without a lock.
+template <typename Pointer>
+struct ConstPointee {
+    static constexpr bool exists = false;
+};
+template <typename T>
+struct ConstPointee<std::shared_ptr<const T>> {
+    static constexpr bool exists = !std::is_array_v<T>;
+    using type = T;
+};
+
+/// Reads a result that was not cached as a `T`, by the rules of Table::get. Returns null if none of
+/// them applies.
+template <typename T>
+std::shared_ptr<const T> convert(const Response &response)
+{
+    if (auto object = owned_object_of<T>(response))
+        return object;
+    if constexpr (std::is_same_v<T, std::string>) {
+        if (auto body = copy_body(response))
+            return std::make_shared<const T>(std::move(body->data));
+    } else if constexpr (std::is_same_v<T, Body>) {
+        if (auto body = copy_body(response))
+            return std::make_shared<const T>(*std::move(body));
+    } else if constexpr (ConstPointee<T>::exists) {
+        // The pointee may be an incomplete type, which has no `type_info`.
+        using Pointee = typename ConstPointee<T>::type;
+        T pointer = Shared::get<Pointee>(response.get(), Type{&type_mark<Pointee>, nullptr});
+        if (!pointer)
+            pointer = convert<Pointee>(response);
+        if (pointer)
+            return std::make_shared<const T>(std::move(pointer));
+    }
+    return nullptr;
+}
+
+/// Returns the response's result as a `T`.
 template <typename T>
 Fallible<std::shared_ptr<const T>> object_of(const Response &response)
 {
     ONCEFLIGHT_TRY(check_failure(response));
     auto object = Shared::get<T>(response.get());
     if (!object)
-        ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "this key has a result of another type: use another key for each type"));
+        object = convert<T>(response);
+    if (!object)
+        ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "this key has a result of another type: use another key for each type, "
+                                                    "and read a shared object as T or std::shared_ptr<const T>"));
     return object;
+}
+
+/// Creates a response that has the bytes of a Body. Only a table can create responses, so the bytes
+/// pass through a temporary one.
+[[gnu::cold]] inline Fallible<Response> to_response(const Body &body)
+{
+    ONCEFLIGHT_LET(table, Table::create(Options().completed_ttl(forever).max_completed_bytes(ONCEFLIGHT_FOREVER)));
+    onceflight_response *response = nullptr;
+    const std::uint8_t key = 0;
+    ONCEFLIGHT_TRY(check(onceflight_insert(table.get(), &key, 1, body.status, bytes(body.data), body.data.size())));
+    ONCEFLIGHT_TRY(check(onceflight_get(table.get(), &key, 1, &response)));
+    return Response(response);
+}
+
+template <typename T, typename = void>
+inline constexpr bool has_equality = false;
+template <typename T>
+inline constexpr bool has_equality<T, std::void_t<decltype(std::declval<const T &>() == std::declval<const T &>())>> = true;
+
+/// Returns whether the response's result is `seen`, by the rules of Table::forget_if.
+template <typename Seen>
+Fallible<bool> matches(const Response &response, const Seen &seen)
+{
+    if constexpr (std::is_same_v<Seen, Answer> || std::is_same_v<Seen, Response>) {
+        return matches(response, Body{seen.status(), std::string(seen.body())});
+    } else if constexpr (std::is_base_of_v<Ran, Seen>) {
+        return matches(response, *seen);
+    } else if constexpr (std::is_same_v<Seen, Body>) {
+        ONCEFLIGHT_LET(cached, body_of_object(response));
+        return cached.status == seen.status && cached.data == seen.data;
+    } else if constexpr (std::is_convertible_v<const Seen &, std::string_view>) {
+        ONCEFLIGHT_LET(cached, body_of_object(response));
+        return cached.data == std::string_view(seen);
+    } else {
+        ONCEFLIGHT_LET(cached, object_of<Seen>(response));
+        if constexpr (has_equality<Seen>)
+            return cached.get() == std::addressof(seen) || static_cast<bool>(*cached == seen);
+        else
+            return cached.get() == std::addressof(seen);
+    }
 }
 
 /// Wraps a failure for the followers. Returns null if memory is exhausted, or for a foreign
@@ -1705,12 +1868,7 @@ inline Table::Table() : Table(Options()) {}
 
 inline Table::Table(const Options &options) : Table(detail::unwrap<Table>(create(options))) {}
 
-inline Fallible<Table> Table::create()
-{
-    return create(Options());
-}
-
-inline Fallible<Table> Table::create(const Options &options)
+inline Fallible<Table> Table::create(const Options &options = Options())
 {
     onceflight_table *table = nullptr;
     ONCEFLIGHT_TRY(options.check());
@@ -1827,11 +1985,14 @@ Fallible<Answer> Table::produce_bytes(onceflight_lead id, Work &&work, const cha
             return Answer(Role::led, detail::LazyBody<decltype(value)>{value});
         });
     };
-    ONCEFLIGHT_LET(answer, attempt(lead, stored_, caller, make));
-    if (id == 0) {
+    const auto recover = [](const Response &old) {
+        return receive_bytes(ONCEFLIGHT_REPLAYED, onceflight_response_retain(old.get()));
+    };
+    ONCEFLIGHT_LET(answer, attempt(lead, stored_, caller, make, recover));
+    if (id == 0)
         answer.role_ = Role::bypassed;
+    if (answer.role_ != Role::led)
         return answer;
-    }
     const Body &body = *std::get_if<Body>(&answer.value_);
     const auto code = onceflight_complete_counted(lead.table_.get(), lead.id_, body.status, detail::bytes(body.data),
                                                   body.data.size(), &answer.followers_);
@@ -1848,8 +2009,12 @@ inline Fallible<Answer> Table::receive_bytes(std::int32_t outcome, onceflight_re
 {
     ONCEFLIGHT_TRY(detail::check(outcome));
     Response response(owned);
-    ONCEFLIGHT_TRY(detail::check_bytes(response));
-    return Answer(outcome == ONCEFLIGHT_SHARED ? Role::shared : Role::replayed, std::move(response));
+    ONCEFLIGHT_TRY(detail::check_failure(response));
+    const Role role = outcome == ONCEFLIGHT_SHARED ? Role::shared : Role::replayed;
+    if (detail::Shared::in(response.get()) == nullptr)
+        return Answer(role, std::move(response));
+    ONCEFLIGHT_LET(body, detail::body_of_object(response));
+    return Answer(role, std::move(body));
 }
 
 template <typename Object, typename Key, typename Make>
@@ -1870,9 +2035,15 @@ Fallible<Result<Object>> Table::run_object(Key &&request, const char *caller, co
         return Result<Object>(outcome == ONCEFLIGHT_SHARED ? Role::shared : Role::replayed, std::move(received));
     }
     Lead lead(handle_, id);
-    ONCEFLIGHT_LET(produced, attempt(lead, stored_, caller, make));
-    if (outcome == ONCEFLIGHT_BYPASS)
-        return Result<Object>(Role::bypassed, std::move(produced.object_));
+    Role role = outcome == ONCEFLIGHT_BYPASS ? Role::bypassed : Role::led;
+    const auto recover = [&](const Response &old) -> Fallible<Cached<Object>> {
+        role = Role::replayed;
+        ONCEFLIGHT_LET(object, detail::object_of<Object>(old));
+        return Cached<Object>(std::move(object), ONCEFLIGHT_DEFAULT, 0);
+    };
+    ONCEFLIGHT_LET(produced, attempt(lead, stored_, caller, make, recover));
+    if (role != Role::led)
+        return Result<Object>(role, std::move(produced.object_));
     auto shared = detail::Shared::of(produced.object_);
     std::uint64_t followers = 0;
     const auto code = onceflight_complete_object_for(lead.table_.get(), lead.id_, shared.get(), detail::Shared::destroy,
@@ -1882,28 +2053,38 @@ Fallible<Result<Object>> Table::run_object(Key &&request, const char *caller, co
 }
 
 /// Runs the work. If the work fails, the followers receive the failure, and the next attempt can
-/// read the failure's message.
+/// read the failure's message. If the work was an early refresh of a result that is still valid,
+/// `recover` converts that result, which is returned instead of the failure.
 ///
 /// The Table may be destroyed during the work, for example at exit. Once the work has started,
 /// `run` therefore uses only the lead's own reference to the handle.
-template <typename Make>
-auto Table::attempt(Lead &lead, bool stored, const char *caller, const Make &make) -> decltype(make(lead))
+template <typename Make, typename Recover>
+auto Table::attempt(Lead &lead, bool stored, const char *caller, const Make &make, const Recover &recover)
+    -> decltype(make(lead))
 {
 #if ONCEFLIGHT_EXCEPTIONS
     try {
         return make(lead);
     } catch (const std::exception &error) {
-        fail(lead, error.what(), stored ? nullptr : detail::share(std::current_exception()), caller);
-        throw;
+        const Response old = fail(lead, error.what(), stored ? nullptr : detail::share(std::current_exception()), caller);
+        if (!old)
+            throw;
+        return recover(old);
     } catch (...) {
         const char *text = "the work threw something that is not a std::exception";
-        fail(lead, text, stored ? nullptr : detail::share(std::current_exception()), caller);
-        throw;
+        const Response old = fail(lead, text, stored ? nullptr : detail::share(std::current_exception()), caller);
+        // A foreign exception, such as that of a cancelled thread, has no pointer and must propagate.
+        if (!old || !std::current_exception())
+            throw;
+        return recover(old);
     }
 #else
     auto produced = make(lead);
-    if (!produced)
-        fail(lead, produced.error().what(), stored ? nullptr : detail::share(produced.error()), caller);
+    if (!produced) {
+        const Response old = fail(lead, produced.error().what(), stored ? nullptr : detail::share(produced.error()), caller);
+        if (old)
+            produced = recover(old);
+    }
     return produced;
 #endif
 }
@@ -1911,13 +2092,17 @@ auto Table::attempt(Lead &lead, bool stored, const char *caller, const Make &mak
 /// Abandons the lead, because failed work may have taken effect. The next leader then sees that
 /// there was an earlier attempt, or `at_most_once` blocks the key. If the C call fails, the lead's
 /// destructor abandons the lead.
-inline void Table::fail(Lead &lead, std::string_view text, std::unique_ptr<detail::Shared> failure,
-                        const char *caller) noexcept
+///
+/// Returns the response that the leader receives instead of the failure, or an empty one.
+inline Response Table::fail(Lead &lead, std::string_view text, std::unique_ptr<detail::Shared> failure,
+                            const char *caller) noexcept
 {
     if (!lead)
-        return;
+        return Response();
     const auto *table = lead.table_.get();
     onceflight_set_failure(table, lead.id_, detail::bytes(text), text.size());
+    onceflight_response *old = nullptr;
+    onceflight_fallback(table, lead.id_, &old);
     std::uint64_t followers = 0;
     const auto abandon = [&](std::size_t len) {
         return failure ? onceflight_abandon_with_object(table, lead.id_, detail::failed_status, detail::bytes(text), len,
@@ -1930,6 +2115,7 @@ inline void Table::fail(Lead &lead, std::string_view text, std::unique_ptr<detai
     lead.mark_if_settled(detail::transfer(failure, code));
     if (followers > 0)
         onceflight_keep_loaded(caller);
+    return Response(old);
 }
 
 /// Interprets the result code of a completion, and settles the lead if the response was too large.
@@ -1949,25 +2135,46 @@ inline Fallible<Ran> Table::finish(Lead &lead, std::int32_t code, std::int32_t s
     return ran;
 }
 
-inline Fallible<std::optional<Response>> Table::get(std::string_view key) const
+/// Returns the key's cached response, or an empty one.
+inline Fallible<Response> Table::find(std::string_view key) const
 {
     onceflight_response *owned = nullptr;
     ONCEFLIGHT_TRY(detail::check(onceflight_get(handle_.get(), detail::bytes(key), key.size(), &owned)));
-    if (owned == nullptr)
+    return Response(owned);
+}
+
+inline Fallible<std::optional<Response>> Table::get(std::string_view key) const
+{
+    ONCEFLIGHT_LET(response, find(key));
+    if (!response)
         return std::nullopt;
-    Response response(owned);
-    ONCEFLIGHT_TRY(detail::check_bytes(response));
-    return response;
+    ONCEFLIGHT_TRY(detail::check_failure(response));
+    if (detail::Shared::in(response.get()) == nullptr)
+        return response;
+    ONCEFLIGHT_LET(body, detail::body_of_object(response));
+    ONCEFLIGHT_LET(copy, detail::to_response(body));
+    return copy;
 }
 
 template <typename T>
 Fallible<std::shared_ptr<const T>> Table::get(std::string_view key) const
 {
-    onceflight_response *owned = nullptr;
-    ONCEFLIGHT_TRY(detail::check(onceflight_get(handle_.get(), detail::bytes(key), key.size(), &owned)));
-    if (owned == nullptr)
+    ONCEFLIGHT_LET(response, find(key));
+    if (!response)
         return nullptr;
-    return detail::object_of<std::remove_cv_t<T>>(Response(owned));
+    return detail::object_of<std::remove_cv_t<T>>(response);
+}
+
+template <typename Seen>
+Fallible<void> Table::forget_if(std::string_view key, const Seen &seen) const
+{
+    ONCEFLIGHT_LET(response, find(key));
+    if (!response)
+        return Fallible<void>();
+    ONCEFLIGHT_LET(is_seen, detail::matches(response, seen));
+    if (!is_seen)
+        return Fallible<void>();
+    return detail::check(onceflight_forget_response(handle_.get(), detail::bytes(key), key.size(), response.get()));
 }
 
 template <typename Value>
@@ -2005,12 +2212,7 @@ inline Fallible<void> Table::close() const
     return detail::check(onceflight_table_close(handle_.get()));
 }
 
-inline Fallible<void> Table::close_wait() const
-{
-    return close_wait(forever);
-}
-
-inline Fallible<void> Table::close_wait(Duration wait) const
+inline Fallible<void> Table::close_wait(Duration wait = forever) const
 {
     return detail::check(onceflight_table_close_wait(handle_.get(), detail::to_ms(wait)));
 }

@@ -1,4 +1,4 @@
-// Table::get, insert and clear; Cached; and results that exceed a limit.
+// Table::get, insert, forget_if and clear; Cached; early refreshes; and results that exceed a limit.
 #include "../c/check.h"
 #include "onceflight.hpp"
 
@@ -54,6 +54,127 @@ void get_rejects_another_type()
     EXPECT(ONCEFLIGHT_E_INVALID, thrown([&] { return table.get<int>("text"); }));
 }
 
+void strings_are_readable_in_every_form()
+{
+    const Table table(Options().completed_ttl(1h));
+    table.insert("bytes", std::string("text"));
+    table.insert("pointer", std::make_shared<std::string>("text"));
+    static_cast<void>(table.run("object", [] { return Cached(std::string("text")); }));
+    static_cast<void>(table.run("body", [] { return Cached(Body{0, "text"}); }));
+    for (const char *key : {"bytes", "pointer", "object", "body"}) {
+        CHECK(table.get(key)->body() == "text" && table.get<Body>(key)->data == "text");
+        CHECK(*table.get<std::string>(key) == "text" && **table.get<std::shared_ptr<const std::string>>(key) == "text");
+        CHECK(table.run(key, [] { return "other"; }).body() == "text");
+        CHECK(*table.run(key, [] { return Cached(std::string("other")); }) == "text");
+    }
+    table.insert("status", Body{201, "created"});
+    CHECK(table.get<Body>("status")->status == 201);
+}
+
+void objects_are_readable_with_and_without_a_pointer()
+{
+    const Table table(Options().completed_ttl(1h));
+    const auto original = table.run("object", [] { return Image(1); }).share();
+    table.insert("const", original);
+    table.insert("mutable", std::make_shared<Image>(1));
+    table.insert("unique", std::make_unique<Image>(1));
+    for (const char *key : {"object", "const", "mutable", "unique"}) {
+        const auto image = table.get<Image>(key);
+        CHECK(image->width == 1 && *table.get<std::shared_ptr<const Image>>(key) == image);
+        CHECK(table.run(key, [] { return Image(2); }).share() == image);
+        CHECK(*table.run(key, [] { return std::make_shared<const Image>(2); }) == image);
+    }
+    const auto survivor = table.get<Image>("unique");
+    table.clear();
+    CHECK(Image::alive == 2 && survivor->width == 1);
+}
+
+void conversions_neither_remove_const_nor_follow_null()
+{
+    const Table table(Options().completed_ttl(1h));
+    table.insert("const", std::make_shared<const int>(1));
+    table.insert("null", std::shared_ptr<int>());
+    EXPECT(ONCEFLIGHT_E_INVALID, thrown([&] { return table.get<std::shared_ptr<int>>("const"); }));
+    EXPECT(ONCEFLIGHT_E_INVALID, thrown([&] { return table.run("null", [] { return 1; }); }));
+    CHECK(*table.get<std::shared_ptr<int>>("null") == nullptr);
+}
+
+struct Opaque;
+
+void pointers_to_incomplete_types_are_cached()
+{
+    const Table table(Options().completed_ttl(1h));
+    CHECK(*table.run("opaque", [] { return std::shared_ptr<const Opaque>(); }) == nullptr);
+    CHECK(*table.run("void", [] { return std::shared_ptr<const void>(); }) == nullptr);
+    CHECK(*table.run("array", [] { return std::shared_ptr<const int[]>(); }) == nullptr);
+}
+
+void string_weighs_its_length_unless_it_has_a_weight()
+{
+    const Table table(Options().completed_ttl(1h));
+    static_cast<void>(table.run("given", [] { return Cached(std::string(1 << 20, 'x')).weight(0); }));
+    CHECK(table.stats().completed_bytes < 1 << 10);
+    static_cast<void>(table.run("default", [] { return Cached(std::string(1 << 20, 'x')).ttl(1h); }));
+    CHECK(table.stats().completed_bytes > 1 << 20);
+}
+
+void forget_if_removes_only_the_result_that_was_seen()
+{
+    const Table table(Options().completed_ttl(1h));
+    const auto check = [&](const auto &first, const auto &second) {
+        const auto seen = table.run("key", first);
+        table.forget_if("key", seen);
+        const auto renewed = table.run("key", second);
+        table.forget_if("key", seen);
+        CHECK(renewed.role() == Role::led && table.run("key", second).role() == Role::replayed);
+        table.forget_if("key", renewed);
+        table.forget_if("key", renewed);
+        CHECK(table.stats().completed == 0);
+    };
+    check([] { return "old"; }, [] { return "new"; });
+    check([] { return Body{200, "same"}; }, [] { return Body{201, "same"}; });
+    check([] { return Cached(std::string("old")); }, [] { return Cached(std::string("new")); });
+    check([] { return Image(1); }, [] { return Image(1); });
+
+    table.insert("text", "old");
+    table.insert("number", 7);
+    table.forget_if("text", "old");
+    table.forget_if("number", 7);
+    CHECK(table.stats().completed == 0);
+}
+
+void forget_if_leaves_a_running_refresh_alone()
+{
+    const Table table(Options().completed_ttl(1h).renew_before(1h));
+    table.insert("key", "old");
+    Outcome refresh = table.begin("key");
+    table.forget_if("key", "old");
+    CHECK(!table.get("key"));
+    refresh.lead().complete(0, "new");
+    CHECK(table.get("key")->body() == "new");
+}
+
+void failed_early_refresh_returns_the_valid_object()
+{
+    const Table table(Options().completed_ttl(1h).renew_before(1h));
+    table.insert("key", 7);
+    const auto standard = table.run("key", []() -> int { throw std::runtime_error("unavailable"); });
+    const auto other = table.run("key", []() -> int { throw 503; });
+    CHECK(*standard == 7 && standard.role() == Role::replayed && *other == 7);
+    const auto forget_and_fail = [&]() -> int {
+        table.forget("other");
+        throw Error(503, "unavailable");
+    };
+    table.insert("other", 7);
+    EXPECT(503, thrown([&] { return table.run("other", forget_and_fail); }));
+}
+
+void eviction_by_popularity_is_rejected_with_at_most_once()
+{
+    EXPECT(ONCEFLIGHT_OK, thrown([] { return Table(Options().evict_by_popularity()); }));
+    EXPECT(ONCEFLIGHT_E_INVALID, thrown([] { return Table(Options().evict_by_popularity().at_most_once()); }));
+}
+
 void rejected_insert_destroys_its_object()
 {
     const Table table(Options().completed_ttl(1h).max_completed_bytes(1000));
@@ -107,10 +228,13 @@ void run_backs_off_from_a_failing_refresh()
     // The result is stale immediately, and stays usable for an hour.
     const Table table(Options().completed_ttl(1h).renew_before(1h));
     table.insert("key", "old");
-    const auto refresh = [&] { return table.run("key", []() -> std::string { throw Error(503, "unavailable"); }); };
     int failures = 0;
-    while (failures < 100 && thrown(refresh) == 503)
+    const auto refresh = [&]() -> std::string {
         ++failures;
+        throw Error(503, "unavailable");
+    };
+    for (int calls = 0; calls < 100 && calls == failures; ++calls)
+        CHECK(table.run("key", refresh).body() == "old");
     CHECK(failures >= 3 && failures < 100 && table.begin("key").leads());
 }
 
@@ -132,6 +256,15 @@ int main()
 {
     RUN(inserted_values_are_returned_by_get_and_run);
     RUN(get_rejects_another_type);
+    RUN(strings_are_readable_in_every_form);
+    RUN(objects_are_readable_with_and_without_a_pointer);
+    RUN(conversions_neither_remove_const_nor_follow_null);
+    RUN(pointers_to_incomplete_types_are_cached);
+    RUN(string_weighs_its_length_unless_it_has_a_weight);
+    RUN(forget_if_removes_only_the_result_that_was_seen);
+    RUN(forget_if_leaves_a_running_refresh_alone);
+    RUN(failed_early_refresh_returns_the_valid_object);
+    RUN(eviction_by_popularity_is_rejected_with_at_most_once);
     RUN(rejected_insert_destroys_its_object);
     RUN(weighted_objects_respect_the_byte_limit);
     RUN(object_ttl_overrides_that_of_the_table);

@@ -13,7 +13,7 @@ namespace {
 
 std::atomic<bool> destroying{false}, ending{false}, destroyed{false};
 
-// Made first, so it goes last.
+// This object is constructed first, so it is destroyed last.
 const struct Last {
     ~Last()
     {
@@ -34,7 +34,7 @@ struct World {
         destroying = true;
         while (!ending)
             std::this_thread::yield();
-        std::this_thread::sleep_for(50ms); // so a program that doesn't wait is gone by then
+        std::this_thread::sleep_for(50ms); // A program that does not wait has exited by then.
         destroyed = true;
     }
 };

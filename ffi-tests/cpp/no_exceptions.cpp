@@ -58,6 +58,25 @@ void cache_calls_return_their_errors()
     EXPECT(ONCEFLIGHT_E_INVALID, code(Table().insert("number", 7)));
 }
 
+void strings_are_converted_and_forgotten()
+{
+    const Table table(Options().completed_ttl(1h));
+    const auto token = table.run("token", [] { return Cached(std::string("text")); });
+    CHECK(table.get("token").value()->body() == "text");
+    CHECK(table.forget_if("token", "other") && table.get("token").value());
+    EXPECT(ONCEFLIGHT_E_INVALID, code(table.forget_if("token", 7)));
+    CHECK(table.forget_if("token", *token) && !table.get("token").value());
+}
+
+void failed_early_refresh_returns_the_valid_result()
+{
+    const Table table(Options().completed_ttl(1h).renew_before(1h));
+    CHECK(table.insert("text", "page") && table.insert("number", 7));
+    const auto text = table.run("text", []() -> Expected<std::string> { return Error(503, "unavailable"); });
+    const auto number = table.run("number", []() -> Expected<int> { return Error(503, "unavailable"); });
+    CHECK(text->body() == "page" && text->role() == Role::replayed && **number == 7);
+}
+
 void invalid_option_fails_table_creation()
 {
     const auto wrong = Options().lease(0ms).max_waiters(1);
@@ -113,6 +132,8 @@ int main()
     RUN(run_returns_any_result_type);
     RUN(work_error_is_shared_but_not_cached);
     RUN(cache_calls_return_their_errors);
+    RUN(strings_are_converted_and_forgotten);
+    RUN(failed_early_refresh_returns_the_valid_result);
     RUN(invalid_option_fails_table_creation);
     RUN(leads_and_queues_return_their_errors);
     RUN(sessions_return_their_errors);

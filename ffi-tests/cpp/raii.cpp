@@ -81,10 +81,10 @@ void moved_from_lead_is_empty()
     Table table;
     Lead first = std::move(table.begin("first").lead());
     Lead moved = std::move(first);
-    CHECK(moved && !first); // NOLINT: what is left of it is what is tested
+    CHECK(moved && !first); // NOLINT: The test is about the moved-from object.
     Lead second = std::move(table.begin("second").lead());
     moved = std::move(second);
-    // The lead it held was abandoned by the assignment.
+    // The assignment abandoned the previous lead.
     CHECK(table.begin("first").lead().details().attempt == 2);
     Lead &same = moved;
     moved = std::move(same);
@@ -142,7 +142,7 @@ void response_counts_its_references()
         Table table(Options().completed_ttl(1h));
         table.begin("key").lead().complete(3, "kept");
         const Response first = table.begin("key").response();
-        const Response second = first; // NOLINT: the copy is what is tested
+        const Response second = first; // NOLINT: The test is about the copy.
         kept = second;
         CHECK(kept.body().data() == first.body().data());
     }
@@ -228,7 +228,7 @@ void request_options_apply_to_the_call()
     request.ttl = 1h;
     table.begin(request).lead().complete(0, "recovered");
     CHECK(table.begin(request).replayed());
-    // Keys are bytes, from whatever holds them.
+    // Any type that holds bytes can be a key.
     const std::string binary("\xff\0\x01", 3);
     CHECK(table.begin(binary).leads() && table.begin(std::string_view(binary).substr(1)).leads());
     CHECK(table.begin(std::string_view()).leads());
@@ -244,7 +244,7 @@ void run_does_the_work_once()
         thread = std::thread([&] {
             const auto answer = table.run("key", [&] {
                 ++ran;
-                // The work takes until everybody else waits for it.
+                // The work lasts until all other callers are waiting.
                 await_waiting(table, callers - 1);
                 return Body{201, "made"};
             });
@@ -372,7 +372,7 @@ void anything_can_be_thrown()
     CHECK(has_type<int>(throws(42)) && has_type<NoSuchLevel>(throws(NoSuchLevel("longer than any response"))));
 }
 
-// Neither copied nor moved.
+// This type can be neither copied nor moved.
 struct Page {
     explicit Page(int pages) : pages(pages) { ++alive; }
     Page(const Page &) = delete;
@@ -425,7 +425,7 @@ void run_accepts_any_callable_and_return_type()
     CHECK(**owner == "moved in");
     const std::vector<int> numbers{1, 2, 3};
     const auto place = table.run("reference", [&]() -> const std::vector<int> & { return numbers; });
-    CHECK(*place == numbers && &*place != &numbers); // which may change, or end, while others have the result
+    CHECK(*place == numbers && &*place != &numbers); // The original may change or be destroyed later.
     CHECK(table.run("view", [] { return std::string_view("bytes"); }).body() == "bytes");
     std::function<std::string()> text = [] { return std::string("text"); };
     CHECK(table.run("function", text).body() == "text" && table.run("function", std::ref(text)).body() == "text");
@@ -450,7 +450,7 @@ void max_duration_of_any_type_means_forever()
     request.timeout = 2h;
     request.timeout -= 1min;
     CHECK(request.timeout == 119min && request.raw().timeout_ms == 119 * 60 * 1000);
-    request.timeout = -5s; // what is left until a moment that has passed
+    request.timeout = -5s; // A negative timeout is clamped to zero.
     CHECK(request.raw().timeout_ms == 0);
 }
 
@@ -508,7 +508,7 @@ void object_is_cached_for_its_ttl()
         std::this_thread::yield();
     for (int pages = 0; pages < 10; ++pages)
         (void)page(std::to_string(pages).c_str(), pages);
-    CHECK(Page::alive <= 3); // a thread of the table may just be destroying one
+    CHECK(Page::alive <= 3); // One of the table's threads may still be destroying a page.
     table = Table();
     while (Page::alive != 0)
         std::this_thread::yield();
@@ -582,7 +582,7 @@ void request_owns_its_data()
     EXPECT(ONCEFLIGHT_E_MISMATCH, thrown([&] { (void)table.begin(payment_request("order-0001-ada", "999")); }));
 }
 
-// A program that keeps what a temporary had used to read freed memory, and one customer got another's receipt.
+// The accessors of a temporary return owned values, because a view would point to freed memory.
 void values_taken_from_temporaries_do_not_dangle()
 {
     const Table table;
@@ -659,7 +659,7 @@ void queue_delivers_events()
         auto event = queue.next();
         CHECK(event && event->tag == 2 && event->outcome.leads() && event->outcome.lead().details().attempt == 2);
         CHECK(queue.begin("key", 4).pending());
-        // The event goes, and its lead with it: abandoned, so the next in line leads.
+        // Destroying the event abandons its lead, so the next follower becomes the leader.
     }
     auto event = queue.next(forever);
     CHECK(event && event->tag == 4 && event->outcome.leads());
@@ -679,7 +679,7 @@ void errors_have_code_and_message()
 {
     EXPECT(ONCEFLIGHT_E_INVALID, thrown([] { (void)Table::open("no such store"); }));
     const auto nowhere = thrown([] { (void)Table::open("redis://localhost:1", Options()); });
-    CHECK(nowhere == ONCEFLIGHT_E_STORE || nowhere == ONCEFLIGHT_E_UNSUPPORTED); // as the library was built
+    CHECK(nowhere == ONCEFLIGHT_E_STORE || nowhere == ONCEFLIGHT_E_UNSUPPORTED); // This depends on the library's features.
     CHECK(Table::open("memory:", Options().max_in_flight(1)).begin("key").leads());
     Table table(Options().max_in_flight(1).on_cancel(OnCancel::fail_all).heartbeat(false).max_lead(1s).offer(1s));
     auto lead = table.begin("one");
@@ -704,7 +704,7 @@ void table_can_be_moved()
     EXPECT(ONCEFLIGHT_E_TIMEOUT, thrown([&] { (void)moved.begin(without_waiting("key")); }));
     moved = Table();
     CHECK(moved.begin("key").leads());
-    EXPECT(ONCEFLIGHT_E_NULL, thrown([&] { table.run("key", [] {}); })); // NOLINT: what is left of it is what is tested
+    EXPECT(ONCEFLIGHT_E_NULL, thrown([&] { table.run("key", [] {}); })); // NOLINT: The test is about the moved-from object.
     EXPECT(ONCEFLIGHT_E_NULL, thrown([&] { (void)table.run("key", [] { return 7; }); }));
     EXPECT(ONCEFLIGHT_E_NULL, thrown([&] { table.forget("key"); }));
 }

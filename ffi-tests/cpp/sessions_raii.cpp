@@ -165,7 +165,7 @@ void snapshot_outlives_its_table_and_is_restored()
     CHECK(restored.begin({"client", client, 1}, 7ms)->body() == "kept");
     Sessions moved = std::move(restored);
     CHECK(moved.stats().now_ms == 7);
-    EXPECT(ONCEFLIGHT_E_NULL, thrown([&] { (void)restored.stats(); })); // NOLINT: what is left of it is what is tested
+    EXPECT(ONCEFLIGHT_E_NULL, thrown([&] { (void)restored.stats(); })); // NOLINT: The test is about the moved-from object.
     EXPECT(ONCEFLIGHT_E_FORMAT, thrown([] { (void)Sessions::restore("garbage"); }));
 }
 

@@ -247,6 +247,10 @@ void later_table(const Table &it, const Options &options)
     const Fallible<Result<std::unique_ptr<int>>> move_only = it.run("key", [] { return std::make_unique<int>(7); });
 }
 
+// These functions were not overloaded, so a program could take their addresses.
+constexpr auto create_table = &Table::create;
+constexpr auto close_table = &Table::close_wait;
+
 void later_queue(const Table &table, const Queue &it)
 {
     FALLIBLE(Queue::create(table), Queue);
