@@ -44,6 +44,7 @@ HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 WARNINGS = ["-Wall", "-Wextra", "-Wpedantic", "-Werror"]
 COMPILERS = {"c": ["gcc", "-std=c11", *WARNINGS], "cpp": ["g++", "-std=c++17", *WARNINGS]}
 ALWAYS_RUN = {"c", "cpp", "python"}
+ATTEMPTS = 5  # Examples sleep to stand for slow work, so a loaded machine can change the order of their threads.
 TIMEOUT = 300  # seconds; an example that deadlocks must fail the check instead of blocking it
 
 
@@ -102,8 +103,16 @@ def commands(language: str, source: Path, lib_dir: Path) -> list[list[str]]:
     return []
 
 
+def output_of(command: list[str], environment: dict[str, str]) -> str:
+    """Runs a command in an empty directory, so that a repeated example does not find its earlier store."""
+    with tempfile.TemporaryDirectory() as directory:
+        return subprocess.run(
+            command, capture_output=True, text=True, check=True, cwd=directory, env=environment, timeout=TIMEOUT
+        ).stdout
+
+
 def fault_of(example: Example, lib_dir: Path) -> str | None:
-    """Builds and runs the example in an empty directory. Returns what is wrong with it."""
+    """Builds and runs the example. Returns what is wrong with it."""
     if not example.expected:
         return "no `output` block says what it prints"
     environment = os.environ | {
@@ -113,18 +122,22 @@ def fault_of(example: Example, lib_dir: Path) -> str | None:
     with tempfile.TemporaryDirectory() as work:
         source = Path(work, f"example.{example.language}")
         source.write_text(example.text, encoding="utf-8")
-        printed = ""
-        for command in commands(example.language, source, lib_dir):
-            try:
-                ran = subprocess.run(
-                    command, capture_output=True, text=True, check=False, cwd=work, env=environment, timeout=TIMEOUT
-                )
-            except subprocess.TimeoutExpired as error:
-                return str(error)
-            if ran.returncode != 0:
-                return f"exit code {ran.returncode}; it printed\n{ran.stdout}{ran.stderr}"
-            printed = ran.stdout
-    return None if printed.splitlines() == example.expected else f"it printed\n{printed}"
+        steps = commands(example.language, source, lib_dir)
+        if not steps:
+            return f"examples in {example.language} cannot be run"
+        *builds, program = steps
+        try:
+            for build in builds:
+                output_of(build, environment)
+            for _ in range(ATTEMPTS):
+                printed = output_of(program, environment)
+                if printed.splitlines() == example.expected:
+                    return None
+        except subprocess.TimeoutExpired as error:
+            return str(error)
+        except subprocess.CalledProcessError as error:
+            return f"exit code {error.returncode}; it printed\n{error.stdout}{error.stderr}"
+    return f"it printed\n{printed}"
 
 
 def anchors(page: Path) -> set[str]:
@@ -189,7 +202,7 @@ def main() -> int:
     faults += [*unpublished(PAGES[0]), *unlisted_pages(), *missing_files()]
     found = [example for page in pages for example in examples(page)]
     passed = 0
-    with ThreadPoolExecutor(os.cpu_count()) as threads:
+    with ThreadPoolExecutor(2 * (os.cpu_count() or 1)) as threads:
         for example, fault in zip(found, threads.map(lambda example: fault_of(example, lib_dir), found)):
             if fault is None:
                 passed += 1

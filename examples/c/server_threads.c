@@ -24,7 +24,7 @@ static void settle(onceflight_lead lead, int succeeded, const char *body)
 {
     const uint8_t *data = (const uint8_t *)body;
     const int32_t code = succeeded ? onceflight_complete(table, lead, 200, data, strlen(body))
-                                   : onceflight_cancel_with(table, lead, 502, data, strlen(body));
+                                   : onceflight_fail_with(table, lead, 502, data, strlen(body));
     /* An unsettled lead would keep the followers waiting. */
     if (failed(code) && code != ONCEFLIGHT_E_STALE)
         failed(onceflight_abandon(table, lead));
