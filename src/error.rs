@@ -54,9 +54,15 @@ pub enum ErrorKind {
     NotKept,
     /// This build, or this kind of table, does not support the operation.
     Unsupported,
-    /// The session has expired, was ended or evicted, or never existed.
+    /// The session has expired, was ended or evicted, or never existed. The request may have been
+    /// executed. The client registers again, and then reads the state. Until it has registered, a
+    /// delayed copy of the request may still be executed.
     Expired,
-    /// A newer incarnation of this client has registered.
+    /// The client's name has a newer incarnation. The request may have been executed.
+    ///
+    /// A client that has received a newer incarnation itself reads the state, and continues with
+    /// that incarnation. Any other client stops, or registers under a new name and then reads the
+    /// state. Two clients that register the same name again would fence each other forever.
     Fenced,
     /// The client has acknowledged this sequence number, so its response was discarded.
     SeqStale,
@@ -117,8 +123,10 @@ messages! {
     Unsupported: "this build or this kind of table doesn't support the operation; use one that \
         has the feature",
     Expired: "there is no such session, so it is unknown which of its requests were executed; \
-        check the state, then register again",
-    Fenced: "a client with the same name has registered since; stop, or register again",
+        register again, and then read the state",
+    Fenced: "this name has a newer incarnation, and the request may have been executed; if this \
+        client has that incarnation, read the state and continue with it; otherwise stop, or use \
+        a new name",
     SeqStale: "the client has acknowledged this sequence number, so its response is gone; use a \
         new number for a new request",
     WindowFull: "the client has too many unacknowledged requests; acknowledge earlier responses, \

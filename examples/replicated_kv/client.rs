@@ -22,7 +22,8 @@ pub enum Lost {
     /// The request timed out. It may have been executed or still be, so its sequence number must
     /// not be reused.
     TimedOut,
-    /// The request was rejected. After `Expired` or `Fenced`, the client must register again.
+    /// The request was rejected. After `Expired`, the client registers again. After `Fenced`, it
+    /// stops.
     Refused { kind: Refusal, why: String },
 }
 

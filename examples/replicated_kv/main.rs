@@ -100,10 +100,10 @@ fn run_node(settings: NodeSettings) -> Result<(), Box<dyn Error>> {
 /// Runs a client until its input ends.
 fn run_client(settings: ClientSettings) -> Result<(), Box<dyn Error>> {
     let ClientSettings { nodes, name, timeout } = settings;
-    // A fresh nonce gives each process with this name its own incarnation.
-    let nonce = || format!("{:x}", RandomState::new().hash_one(process::id()));
+    let name = name.unwrap_or_else(random_id);
     let mut client = Client::new(Nodes::new(nodes), &name, timeout);
-    client.register(&nonce()).map_err(|lost| lost.to_string())?;
+    // A fresh nonce gives each process with this name its own incarnation.
+    client.register(&random_id()).map_err(|lost| lost.to_string())?;
     for line in io::stdin().lock().lines() {
         let line = line.map_err(|error| format!("stdin: {error}; save it as UTF-8"))?;
         let words: Vec<&str> = line.trim_start_matches('\u{feff}').split_whitespace().collect();
@@ -130,10 +130,27 @@ fn run_client(settings: ClientSettings) -> Result<(), Box<dyn Error>> {
             Err(lost) => format!("no answer: {lost}"),
         };
         writeln!(io::stdout(), "{text}")?;
-        // `WindowFull` means that an early request timed out and will never be acknowledged.
-        if let Err(Lost::Refused { kind: Expired | Fenced | WindowFull, .. }) = answer {
-            client.register(&nonce()).map_err(|lost| lost.to_string())?;
+        match answer {
+            // `WindowFull` means that an early request timed out and will never be acknowledged.
+            Err(Lost::Refused { kind: Expired | WindowFull, .. }) => {
+                client.register(&random_id()).map_err(|lost| lost.to_string())?;
+            }
+            // This client sends one request at a time, so it has no newer incarnation. Registering
+            // again would fence the client that now has the name.
+            Err(Lost::Refused { kind: Fenced, .. }) => {
+                let why = format!(
+                    "the name {name} was registered again; check whether the last request was \
+                     executed, and give each client its own --name"
+                );
+                return Err(why.into());
+            }
+            _ => {}
         }
     }
     Ok(())
+}
+
+/// Returns 64 random bits in hexadecimal. A process ID alone would not be unique across machines.
+fn random_id() -> String {
+    format!("{:016x}", RandomState::new().hash_one(process::id()))
 }

@@ -3,7 +3,6 @@
 use std::env;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
-use std::process;
 use std::time::Duration;
 
 use lexopt::prelude::*;
@@ -30,7 +29,7 @@ acknowledged request is already on the disks of a majority.
 
 A client, which reads lines from stdin and prints a line for each:
   read KEY | write KEY VALUE | cas KEY FROM TO | add KEY NUMBER | append KEY TEXT
-  --name NAME                 the client's name (the process ID)
+  --name NAME                 the client's name; an earlier client with this name exits (random)
   --patience SECONDS          total time to retry a request across nodes (60)";
 
 /// The mode in which this process runs.
@@ -53,7 +52,7 @@ pub struct NodeSettings {
 
 pub struct ClientSettings {
     pub nodes: Vec<(u64, SocketAddr)>,
-    pub name: String,
+    pub name: Option<String>,
     pub timeout: Duration,
 }
 
@@ -116,7 +115,8 @@ impl NodeSettings {
 
 impl ClientSettings {
     fn parse(mut arguments: lexopt::Parser) -> Result<Option<Self>, lexopt::Error> {
-        let (mut nodes, mut name) = (Vec::new(), process::id().to_string());
+        let mut nodes = Vec::new();
+        let mut name = None;
         let mut timeout = Duration::from_secs(60);
         while let Some(argument) = arguments.next()? {
             match argument {
@@ -126,7 +126,7 @@ impl ClientSettings {
                     let address = at.to_socket_addrs().ok().and_then(|mut all| all.next());
                     nodes.push((id, address.ok_or_else(unknown)?));
                 }
-                Long("name") => name = arguments.value()?.string()?,
+                Long("name") => name = Some(arguments.value()?.string()?),
                 Long("patience") => timeout = arguments.value()?.parse_with(seconds)?,
                 Long("help") | Short('h') => return Ok(None),
                 _ => return Err(argument.unexpected()),

@@ -132,15 +132,17 @@ class Unsupported(OnceflightError):
 
 
 class Expired(OnceflightError):
-    """There is no such session, so nobody knows which of its requests were executed. Check the state. Then register
-    again.
+    """There is no such session, so nobody knows which of its requests were executed. Register again, and then
+    read the state.
     """
 
     code = -20
 
 
 class Fenced(OnceflightError):
-    """A client with the same name has registered since, and this one may send no more requests."""
+    """This name has a newer incarnation, and the request may have been executed. If this client has that
+    incarnation, read the state and continue with it. Otherwise stop, or use a new name.
+    """
 
     code = -21
 

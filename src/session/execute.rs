@@ -72,7 +72,8 @@ impl SessionTable {
     /// # Errors
     /// The errors in the table above, and these, which are checked first:
     ///
-    /// - [`Expired`](ErrorKind::Expired), [`Fenced`](ErrorKind::Fenced): the session has ended.
+    /// - [`Expired`](ErrorKind::Expired), [`Fenced`](ErrorKind::Fenced): the session has ended. An
+    ///   earlier copy of the request may have been executed.
     /// - [`Malformed`](ErrorKind::Malformed): the sequence number is 0 or `u64::MAX`, the
     ///   acknowledgement exceeds the sequence number, or the client name is too long.
     /// - [`Overloaded`](ErrorKind::Overloaded): the request would create a session, but the table

@@ -179,7 +179,8 @@ impl SessionTable {
     /// is a retry and returns the same incarnation. A different nonce starts a new session, and
     /// requests of the previous incarnation then get [`Fenced`](ErrorKind::Fenced). The table
     /// stores only the latest nonce, so a delayed duplicate of an earlier registration also starts
-    /// a new session, and the client has to register again.
+    /// a new session. The client cannot distinguish that from another client with its name, and
+    /// follows the same rule for [`Fenced`](ErrorKind::Fenced).
     ///
     /// # Errors
     /// - [`TooLarge`](ErrorKind::TooLarge): the client name or nonce exceeds [`MAX_NAME`] bytes.

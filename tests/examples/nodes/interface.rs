@@ -1,8 +1,8 @@
 //! A node's JSON protocol and the command-line client, as a user would use them.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpStream};
-use std::process::Stdio;
+use std::process::{Child, Stdio};
 
 use super::cluster::{Cluster, NODES};
 use super::net::{HELLO, write_frame};
@@ -81,12 +81,7 @@ fn garbage_closes_only_its_connection() {
 #[test]
 fn command_line_client_finds_leader() {
     let cluster = Cluster::stable(&[]);
-    let mut client = Cluster::program();
-    client.arg("client").stdin(Stdio::piped()).stdout(Stdio::piped());
-    for (node, address) in cluster.client_proxy.endpoints() {
-        client.arg("--node").arg(format!("{node}={address}"));
-    }
-    let mut client = client.spawn().unwrap();
+    let mut client = start_client(&cluster, &[]);
     let mut input = client.stdin.take().unwrap();
     input
         .write_all(b"add x 5\nadd x 5\n\nwrite y a\ncas y a b\ncas y a b\nappend y c\nread y\n")
@@ -103,6 +98,36 @@ fn command_line_client_finds_leader() {
 {"answer":"done","value":"bc"}
 "#;
     assert_eq!(String::from_utf8(output.stdout).unwrap(), expected);
+}
+
+#[test]
+fn fenced_client_exits_and_leaves_its_name_to_the_new_one() {
+    let cluster = Cluster::stable(&[]);
+    let mut old = start_client(&cluster, &["--name", "worker"]);
+    assert!(ask(&mut old, "add x 1").contains(r#""value":"1""#));
+    let mut new = start_client(&cluster, &["--name", "worker"]);
+    assert!(ask(&mut new, "add x 1").contains(r#""value":"2""#));
+    assert!(ask(&mut old, "add x 1").contains("may have been executed"));
+    assert_eq!(old.wait().unwrap().code(), Some(1));
+    assert!(ask(&mut new, "add x 1").contains(r#""value":"3""#));
+    assert!(new.wait().unwrap().success());
+}
+
+fn start_client(cluster: &Cluster, flags: &[&str]) -> Child {
+    let mut client = Cluster::program();
+    client.arg("client").args(flags).stdin(Stdio::piped()).stdout(Stdio::piped());
+    for (node, address) in cluster.client_proxy.endpoints() {
+        client.arg("--node").arg(format!("{node}={address}"));
+    }
+    client.spawn().unwrap()
+}
+
+/// Sends one request to a command-line client, and returns the line that it prints.
+fn ask(client: &mut Child, request: &str) -> String {
+    writeln!(client.stdin.as_mut().unwrap(), "{request}").unwrap();
+    let mut line = String::new();
+    BufReader::new(client.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+    line
 }
 
 /// Sends raw bytes to a node and returns everything that it responds with.
