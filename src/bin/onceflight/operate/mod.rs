@@ -3,21 +3,22 @@
 mod args;
 mod jobs;
 pub mod names;
+mod purge;
 mod selection;
 
-use std::any::Any;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use onceflight::http::Problem;
-use onceflight::store::{Record, RecordKey, RecordState, SqliteStore, Undecided};
+use onceflight::store::{Record, RecordKey, RecordState, Undecided};
 use onceflight::{Error, ErrorKind, Response};
 
 use crate::command::{CommandError, require};
 use crate::run::{self, Run, slot};
 pub use args::commands;
-use args::{EvictArgs, InspectArgs, PurgeArgs};
+use args::{EvictArgs, InspectArgs};
+pub use purge::purge;
 use selection::{Operation, Selection, deadline};
 
 /// The number of records that one request lists or purges.
@@ -203,26 +204,6 @@ pub fn evict(args: EvictArgs) -> Result<ExitCode, CommandError> {
         return Ok(report_not_found(&selection));
     }
     writeln!(io::stdout(), "evicted")?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Deletes expired records in batches, so that other clients are not blocked for long. The SQLite
-/// store divides a purge into batches internally, so it gets no batch limit.
-pub fn purge(args: PurgeArgs) -> Result<ExitCode, CommandError> {
-    let selection = Selection::new(args.records, Operation::Purge)?;
-    let max = selection.max.unwrap_or(usize::MAX);
-    let store: &dyn Any = &*selection.store;
-    let limit = if store.is::<SqliteStore>() { usize::MAX } else { BATCH };
-    let mut dropped = 0;
-    while dropped < max {
-        let left = max - dropped;
-        let count = selection.store.purge(limit.min(left), deadline())?;
-        dropped += count;
-        if count < BATCH.min(left) {
-            break;
-        }
-    }
-    writeln!(io::stdout(), "{dropped} dropped")?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -14,6 +14,9 @@ use super::names::{self, RequestSelector, Selector};
 use crate::command::{CommandError, require, secret};
 use crate::run::slot;
 
+/// Timeout for one request to the store.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
 pub struct Selection {
     pub store: Arc<dyn Store>,
     selector: Option<Selector>,
@@ -177,5 +180,5 @@ fn no_selector() -> CommandError {
 
 /// Returns the deadline for one store request.
 pub fn deadline() -> Instant {
-    Instant::now() + Duration::from_secs(10)
+    Instant::now() + REQUEST_TIMEOUT
 }
