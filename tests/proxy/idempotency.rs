@@ -57,6 +57,22 @@ fn scope_header_identifies_the_caller() {
 }
 
 #[test]
+fn ignore_field_takes_a_list_separated_by_commas() {
+    let flags = ["--ignore-field", "sent_at, device name,", "--ignore-field", "cell[1,2]"];
+    let proxy = Proxy::for_backend(&counting_backend(), &flags);
+    let send = |item: &str, varying: u32| {
+        let body = serde_json::json!({
+            "item": item, "sent_at": varying, "device name": varying, "cell[1,2]": varying,
+        });
+        let request = order(&proxy.url("/orders"), "1").header("content-type", "application/json");
+        send_request(request.body(body.to_string()).unwrap())
+    };
+    assert_eq!(send("tea", 1).role(), "led");
+    assert_eq!(send("tea", 2).role(), "replayed");
+    assert_eq!(send("coffee", 2).status, 422);
+}
+
+#[test]
 fn server_error_is_executed_again_as_the_next_attempt() {
     let backend = Backend::start(|_, request| {
         let attempt = request.headers()["onceflight-attempt"].to_str().unwrap();

@@ -370,6 +370,24 @@ async fn cleartext_http_2_accepts_and_forwards_the_https_scheme() {
     }
 }
 
+#[tokio::test]
+async fn forwarded_header_has_the_scheme_of_cleartext_http_2() {
+    let backend = Backend::start(|_, request| {
+        text(StatusCode::OK, request.headers()["forwarded"].to_str().unwrap().to_owned())
+    });
+    let proxy = Proxy::for_backend(&backend, &["--forwarded", "--window-ms", "600000"]);
+    let stream = tokio::net::TcpStream::connect(&proxy.address).await.unwrap();
+    let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+    let (mut client, connection) = handshake.await.unwrap();
+    tokio::spawn(connection);
+    for scheme in ["http", "https"] {
+        let request = hyper::Request::get(format!("{scheme}://shop.example/"));
+        let response = client.send_request(request.body(Empty::<Bytes>::new()).unwrap()).await;
+        let body = response.unwrap().into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(body, format!("for=127.0.0.1;host=\"shop.example\";proto={scheme}\n"));
+    }
+}
+
 #[test]
 fn absolute_target_sets_the_host() {
     let backend = echo_backend();

@@ -104,11 +104,22 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
 /// Returns whether the client connected with HTTPS, either to this proxy or to another proxy in
 /// front of it.
 pub fn is_https(headers: &HeaderMap, client: &Client) -> bool {
-    let first = |name| headers.get(name)?.to_str().ok()?.split(',').next();
     let is_pair = |pair: &str| pair.trim().eq_ignore_ascii_case("proto=https");
     client.is_secure
-        || first(FORWARDED_PROTO).is_some_and(|scheme| scheme.trim().eq_ignore_ascii_case("https"))
-        || first(FORWARDED).is_some_and(|hop| hop.split(';').any(is_pair))
+        || has_forwarded_proto_https(headers)
+        || first_hop(headers, &FORWARDED).is_some_and(|hop| hop.split(';').any(is_pair))
+}
+
+/// Returns whether `X-Forwarded-Proto` says `https`. That header also carries the `https` scheme of
+/// a request that arrived over cleartext HTTP/2.
+fn has_forwarded_proto_https(headers: &HeaderMap) -> bool {
+    let scheme = first_hop(headers, &FORWARDED_PROTO);
+    scheme.is_some_and(|scheme| scheme.trim().eq_ignore_ascii_case("https"))
+}
+
+/// Returns the member of a forwarding header that the proxy nearest to the client has added.
+fn first_hop<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
+    headers.get(name)?.to_str().ok()?.split(',').next()
 }
 
 /// Selects the forwarding headers that are sent to the backend.
@@ -123,7 +134,8 @@ impl HopHeaders {
     /// Appends the client's address as a new header line. If a proxy in front of this one has
     /// already reported a scheme or a host, that value is preserved.
     pub fn add(self, headers: &mut HeaderMap, client: &Client) {
-        let scheme = if client.is_secure { "https" } else { "http" };
+        let is_secure = client.is_secure || has_forwarded_proto_https(headers);
+        let scheme = if is_secure { "https" } else { "http" };
         if self.forwarded {
             let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
             let name = match client.address {

@@ -202,6 +202,8 @@ pub struct ProxyOptions {
     #[arg(long, help_heading = KEYS)]
     one_host: bool,
     /// A form or JSON field that may change in a retry, such as sent_at (repeatable)
+    ///
+    /// Separate several names with commas.
     #[arg(long = "ignore-field", value_name = "NAME", help_heading = KEYS)]
     pub ignored_fields: Vec<String>,
     /// How long a response is replayed, such as 30s, 1h30m or 7d [default: 24h]

@@ -24,7 +24,7 @@ use super::headers::HopHeaders;
 use super::metrics::Metrics;
 use super::observe::Observation;
 use super::options::ProxyOptions;
-use super::{Proxy, problem};
+use super::{Proxy, problem, values};
 use crate::command::{CommandError, secret};
 use crate::net::Endpoint;
 use crate::net::tls::{self, Certificate};
@@ -243,7 +243,7 @@ fn idempotency(options: &ProxyOptions) -> Result<Idempotency, CommandError> {
             if one_host { caller } else { principal::encode_legacy(&host, default_port, &caller) }
         })
         .aliases(&options.aliases)
-        .ignore_fields(&options.ignored_fields)
+        .ignore_fields(options.ignored_fields.iter().flat_map(|list| values::field_names(list)))
         .old_names(options.old_names)
         .wait(options.wait.unwrap_or(wait))
         .max_request(options.max_body)

@@ -94,6 +94,14 @@ pub fn members(list: &str) -> impl Iterator<Item = &str> {
     list.split([',', ' ', '\t']).filter(|member| !member.is_empty())
 }
 
+/// Splits a list of field names at commas, but not at spaces, which a name may contain. The whole
+/// text counts as a name too, because a name such as `cell[1,2]` may contain a comma.
+pub fn field_names(list: &str) -> impl Iterator<Item = &str> {
+    let names =
+        list.split(',').map(str::trim).filter(move |name| !name.is_empty() && *name != list);
+    names.chain([list])
+}
+
 /// Parses a list of the methods that can be coalesced, in any case.
 pub fn methods(list: &str) -> Result<Vec<Method>, String> {
     let method = |word: &str| {
