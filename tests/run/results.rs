@@ -222,7 +222,7 @@ fn invalid_command_line_is_reported_and_runs_nothing() {
     for (flags, expected) in [
         ("--once-a fortnight", "a period is"),
         ("--once-a day --zone Mars/Olympus", "no such zone"),
-        ("--once-a day --zone UTC+8", "'<+08>-8'"),
+        ("--once-a day --zone UTC+8", "name a zone"),
         ("--once-a 1M", "minutes or months"),
         ("--ttl 1M", "minutes or months"),
         ("--once-a day --ttl 1h", "cannot be used with"),

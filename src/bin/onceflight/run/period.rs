@@ -35,42 +35,22 @@ pub fn zone(name: &str) -> Result<TimeZone, String> {
     }
 }
 
-/// Rejects an offset such as `UTC+8`. People mean eight hours east of Greenwich, but POSIX counts
-/// westwards. Zone names, POSIX rules with daylight saving time, and the usual POSIX spellings such
-/// as `JST-9` and `EST5` are accepted.
+/// Rejects a bare offset, or one from UTC or GMT, such as `UTC+8`. People mean eight hours east of
+/// Greenwich, but POSIX counts westwards. Any other POSIX rule is accepted, such as `EST+5`.
 fn reject_ambiguous_offset(zone: &str) -> Result<(), String> {
-    /// These are common ways to write American zones, which POSIX would place in Asia.
-    const AMERICAN: [&str; 8] =
-        ["EST-5", "EDT-4", "CST-6", "CDT-5", "MST-7", "MDT-6", "PST-8", "PDT-7"];
     let zone = zone.trim().to_ascii_uppercase();
-    let offset = zone.trim_start_matches(|c: char| c.is_ascii_alphabetic());
-    let (name, offset) = (&zone[..zone.len() - offset.len()], offset.trim_start());
-    let digits = offset.trim_start_matches(['+', '-']);
-    let (hours, minutes) = match digits.split_once(':') {
-        Some((hours, rest)) => (hours, rest.split(':').next().unwrap_or(rest)),
-        None if digits.len() == 4 => digits.split_at_checked(2).unwrap_or_default(),
-        None => (digits, "0"),
-    };
-    let (Ok(hours), Ok(minutes)) = (hours.parse::<u8>(), minutes.parse::<u8>()) else {
-        return Ok(());
-    };
-    let is_ambiguous = ["", "UT", "UTC", "GMT"].contains(&name)
-        || offset.starts_with('+')
-        || AMERICAN.contains(&zone.as_str());
-    if !is_ambiguous || (hours, minutes) == (0, 0) {
-        return Ok(());
+    let offset = zone.strip_prefix("UTC").or_else(|| zone.strip_prefix("GMT")).unwrap_or(&zone);
+    let time = offset.trim_start().trim_start_matches(['+', '-']);
+    let is_offset = time.bytes().all(|byte| byte.is_ascii_digit() || byte == b':');
+    let is_zero = time.bytes().all(|byte| matches!(byte, b'0' | b':'));
+    if is_offset && !is_zero {
+        return Err(
+            "the sign of this offset is ambiguous, because POSIX counts westwards; name a \
+                    zone, such as Asia/Singapore or America/New_York"
+                .into(),
+        );
     }
-    let (sign, posix_sign, side) =
-        if offset.starts_with('-') { ('-', "", "west") } else { ('+', "-", "east") };
-    let (label, time) = match minutes {
-        0 => (format!("{hours:02}"), hours.to_string()),
-        _ => (format!("{hours:02}{minutes:02}"), format!("{hours}:{minutes:02}")),
-    };
-    Err(format!(
-        "the sign of this offset is ambiguous; name a zone such as Asia/Singapore or \
-         America/New_York, or write '<{sign}{label}>{posix_sign}{time}' for {time} hours {side} \
-         of Greenwich"
-    ))
+    Ok(())
 }
 
 impl Period {
@@ -191,23 +171,27 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_offset_is_rejected_with_a_spelling_that_works() {
-        for (name, minutes_east) in [
-            ("UTC+8", 480),
-            ("utc +8", 480),
-            ("GMT-5", -300),
-            ("UTC8", 480),
-            ("+05:30", 330),
-            ("UTC-0330", -210),
-            ("CET+1", 60),
-            ("EST-5", -300),
-        ] {
-            let error = zone(name).unwrap_err();
-            let suggested = zone(error.split('\'').nth(1).expect(&error)).unwrap();
-            assert_eq!(suggested.find_local_time_type(0).unwrap().ut_offset(), minutes_east * 60);
+    fn ambiguous_offset_is_rejected_with_the_advice_to_name_a_zone() {
+        for name in ["UTC+8", "utc +8", "GMT-5", "UTC8", "+05:30", "UTC-0330", "UTC+0:30"] {
+            assert!(zone(name).unwrap_err().contains("name a zone"), "{name}");
         }
-        for name in ["UTC0", "GMT+0", "JST-9", "EST5", "EST+5EDT,M3.2.0,M11.1.0", SANTIAGO] {
-            assert!(zone(name).is_ok(), "{name}");
+    }
+
+    #[test]
+    fn other_offsets_have_their_posix_meaning() {
+        for (name, hours_east) in [
+            ("UTC0", 0),
+            ("GMT+0", 0),
+            ("JST-9", 9),
+            ("EST5", -5),
+            ("EST+5", -5),
+            ("EST-5", 5),
+            ("<+08>-8", 8),
+            ("EST+5EDT,M3.2.0,M11.1.0", -5),
+            ("GMT-1BST,M3.5.0/1,M10.5.0", 1),
+        ] {
+            let offset = zone(name).unwrap().find_local_time_type(0).unwrap().ut_offset();
+            assert_eq!(offset, hours_east * 3600, "{name}");
         }
     }
 
