@@ -239,7 +239,8 @@ impl Error {
 
     /// Returns whether the server was unreachable or had reached its connection limit.
     #[cfg(feature = "store")]
-    pub(crate) fn is_unavailable(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_unavailable(&self) -> bool {
         self.kind == ErrorKind::Store && matches!(self.status, UNAVAILABLE | FULL)
     }
 

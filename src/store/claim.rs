@@ -53,7 +53,8 @@ impl Claim<'_> {
     /// A value of `following` that is greater than every epoch. For a claim with this value, the
     /// built-in stores treat a completed record as expired. The claim therefore leads, even if its
     /// fingerprint differs from the record's.
-    pub(crate) const REPLACING: u64 = u64::MAX;
+    #[doc(hidden)]
+    pub const REPLACING: u64 = u64::MAX;
 }
 
 #[cfg(test)]

@@ -8,6 +8,15 @@ use serde_json::{Value, json};
 
 use crate::harness::{GATED, Site, wait_until};
 
+/// Returns the state and the exit code with which a job is listed.
+pub fn last_run_of(site: &Site, key: &str) -> Option<(String, Option<i64>)> {
+    // The servers also hold the jobs of other tests.
+    let listed = site.shell("$PROGRAM inspect --json --max 10000");
+    let jobs: Vec<Value> = serde_json::from_str(&listed.out).expect(&listed.err);
+    let job = jobs.iter().find(|job| job["key"] == key)?;
+    Some((job["state"].as_str().unwrap().into(), job["exit_code"].as_i64()))
+}
+
 fn jobs(site: &Site) -> Value {
     serde_json::from_str(&site.shell("$PROGRAM inspect --json").out).unwrap()
 }
@@ -43,11 +52,11 @@ fn jobs_are_listed_with_state_exit_code_host_and_times() {
         .assert_stderr("only jobs");
 }
 
-/// Stores a successful result in the format of the previous release, which has no end time, output
-/// length, capture flag or command hash. Each chunk of stdout is given with its offset.
-fn store_legacy_result(site: &Site, key: &str, chunks: &[(u64, &str)]) {
+/// Stores a successful response in the site's `jobs.db`. `data` receives the record's epoch.
+pub fn store_record(site: &Site, scope: &str, key: &str, data: impl FnOnce(u64) -> Vec<u8>) {
     let store = store::open(&format!("sqlite:{}", site.dir.join("jobs.db").display())).unwrap();
-    let (key, hour) = (RecordKey::new("onceflight-run", key).unwrap(), Duration::from_secs(3600));
+    let key = RecordKey::new(scope, key).unwrap();
+    let hour = Duration::from_secs(3600);
     let claim = Claim {
         token: Token::draw().unwrap(),
         fingerprint: None,
@@ -59,20 +68,28 @@ fn store_legacy_result(site: &Site, key: &str, chunks: &[(u64, &str)]) {
     };
     let deadline = Instant::now() + hour;
     let Ok(Claimed::Lead(grant)) = store.claim(&key, &claim, deadline) else { panic!("no lead") };
-    let run = json!({
-        "asked": 1_767_225_600, "at_most_once": false, "epoch": grant.epoch, "host": "anna",
-        "id": "0123456789abcdef0123456789abcdef", "process": 7, "run": 1, "since": 1_767_225_600,
-    });
-    let mut data = format!("{run}\n").into_bytes();
-    for (offset, text) in chunks {
-        let len = u32::try_from(text.len()).unwrap();
-        data.extend(
-            [&[1][..], &offset.to_le_bytes(), &len.to_le_bytes(), text.as_bytes()].concat(),
-        );
-    }
     let held = Held { token: claim.token, epoch: grant.epoch };
-    let settled = store.complete(&key, held, &Response::new(0, &data), hour, deadline);
-    assert_eq!(settled.unwrap(), Settled::Done);
+    let response = Response::new(0, &data(grant.epoch));
+    assert_eq!(store.complete(&key, held, &response, hour, deadline).unwrap(), Settled::Done);
+}
+
+/// Stores a successful result in the format of 0.1.0, which has no end time, output length, capture
+/// flag, command hash or record of the last run. Each chunk of stdout is given with its offset.
+fn store_legacy_result(site: &Site, key: &str, chunks: &[(u64, &str)]) {
+    store_record(site, "onceflight-run", key, |epoch| {
+        let run = json!({
+            "asked": 1_767_225_600, "at_most_once": false, "epoch": epoch, "host": "anna",
+            "id": format!("{epoch:032x}"), "process": 7, "run": 1, "since": 1_767_225_600,
+        });
+        let mut data = format!("{run}\n").into_bytes();
+        for (offset, text) in chunks {
+            let len = u32::try_from(text.len()).unwrap();
+            data.extend(
+                [&[1][..], &offset.to_le_bytes(), &len.to_le_bytes(), text.as_bytes()].concat(),
+            );
+        }
+        data
+    });
 }
 
 #[test]
@@ -82,6 +99,10 @@ fn results_of_the_previous_release_are_listed_and_replayed() {
     let row = "whole\tcompleted\t0\tanna\t2026-01-01T00:00:00Z\t-\n";
     site.shell("$PROGRAM inspect").assert_exit(0, row);
     site.run("--key whole", "echo again").assert_exit(0, "report\n").assert_no_stderr();
+    // The age of this result is unknown, so a shorter TTL does not replace it.
+    site.run("--key whole --ttl 0", "echo again").assert_exit(0, "report\n");
+    site.run("--key whole --ttl 0 --anew", "exit 3").assert_exit(3, "");
+    assert_eq!(last_run_of(&site, "whole"), Some(("completed".into(), Some(3))));
 
     store_legacy_result(&site, "shortened", &[(0, "first\n"), (100, "last\n")]);
     site.run("--key shortened", "echo again")

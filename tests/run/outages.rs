@@ -29,6 +29,18 @@ fn first_connection_is_retried_unless_anyway_is_set() {
 }
 
 #[test]
+fn rejected_login_is_not_retried() {
+    for name in ["POSTGRES", "MYSQL", "REDIS", "REDIS_CLUSTER"] {
+        let mut site = Site::over_server(name);
+        let (scheme, rest) = site.store.as_ref().unwrap().split_once("://").unwrap();
+        let server = rest.rsplit('@').next().unwrap();
+        site.store = Some(format!("{scheme}://stranger:wrong@{server}"));
+        let rejected = site.run("--verbose", "echo $run");
+        assert!(!rejected.assert_exit(121, "").err.contains("retrying"), "{}", rejected.err);
+    }
+}
+
+#[test]
 fn heartbeat_reclaims_a_lost_record() {
     let site = Site::shared();
     let leader = site.leader("a", "--key k --lease 2s", GATED);

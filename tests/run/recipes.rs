@@ -1,6 +1,7 @@
 //! Runs each recipe of `docs/run-once.md` and `docs/guides/schedulers.md` as printed, in the
 //! environment that its scheduler provides.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -175,5 +176,36 @@ fn every_documented_command_line_runs_its_job_as_often_as_promised() {
         let shows_cache = line.contains("$ onceflight") && flags.contains("--key");
         let runs_again = is_anew || !has_store && !flags.contains("--once-a") && !shows_cache;
         assert_eq!(site.runs(), runs + usize::from(runs_again), "a later start: {line}");
+    }
+}
+
+/// Returns the flags of every recipe with a `--key`, including the one that is a JSON array.
+fn keyed_recipes() -> BTreeSet<String> {
+    let pod = PAGE.lines().find_map(|line| line.strip_prefix("command: ")).unwrap();
+    let words: Vec<String> = serde_json::from_str(pod).unwrap();
+    let flags = words[2..].split(|word| word == "--").next().unwrap().join(" ");
+    let recipes = documented_commands().into_iter().map(|(flags, _)| flags).chain([flags]);
+    recipes.filter(|flags| flags.contains("--key")).collect()
+}
+
+#[test]
+fn every_keyed_recipe_is_listed_after_a_success_a_failure_and_a_kill() {
+    let recipes = keyed_recipes();
+    assert!(recipes.len() >= 8, "{recipes:?}");
+    for flags in recipes {
+        for (job, code) in [("true", 0), ("exit 3", 3), ("kill -KILL $$", 137)] {
+            let site = Site::new();
+            let url = format!("sqlite:{}", site.dir.join("jobs.db").display());
+            site.write(".onceflight-store", &url);
+            let words = flags.split(' ').map(|word| if word.contains("://") { &url } else { word });
+            let flags = words.collect::<Vec<_>>().join(" ");
+            let start = |script: &str| {
+                let mut command = scheduler_command(&site, &[&format!("ONCEFLIGHT_STORE={url}")]);
+                site.spawn(command.args(["sh", "-c", script])).end()
+            };
+            start(&format!("exec {PROGRAM} run {flags} -- sh -c '{job}'")).assert_exit(code, "");
+            let listed = start(&format!("{PROGRAM} inspect | cut -f 2,3")).out;
+            assert_eq!(listed, format!("completed\t{code}\n"), "{flags}: {job}");
+        }
     }
 }

@@ -15,7 +15,7 @@ use onceflight::store::{Record, RecordKey, RecordState, Undecided};
 use onceflight::{Error, ErrorKind, Response};
 
 use crate::command::{CommandError, require};
-use crate::run::{self, Run, slot};
+use crate::run::{self, Run, last_run, slot};
 pub use args::commands;
 use args::{EvictArgs, InspectArgs};
 pub use purge::purge;
@@ -185,12 +185,21 @@ pub fn evict(args: EvictArgs) -> Result<ExitCode, CommandError> {
             }
             count += table.evict_scope(scope)?;
         }
+        if selection.is_job_scope {
+            let listed = table.evict_scope(last_run::SCOPE)?;
+            if listed > 0 {
+                eprintln!("the last runs of {listed} jobs were also removed from the job list");
+            }
+        }
         writeln!(io::stdout(), "{count} evicted")?;
         return Ok(ExitCode::SUCCESS);
     }
     // A corrupt record cannot be read, but must be evictable. A read error therefore counts as an
     // existing record. If the store is unavailable, the eviction below reports the error.
-    let exists = |key: &RecordKey| Ok(!matches!(selection.read(key), Ok(None)));
+    let exists = |key: &RecordKey| {
+        let mut records = with_last_run(key)?.into_iter();
+        Ok(records.any(|record| !matches!(selection.read(&record), Ok(None))))
+    };
     let Some(keys) = selection.records(exists)? else {
         return Err(CommandError::Usage(
             "--key is required, or --all to evict a whole scope".into(),
@@ -198,13 +207,24 @@ pub fn evict(args: EvictArgs) -> Result<ExitCode, CommandError> {
     };
     let mut is_dropped = false;
     for key in &keys {
-        is_dropped |= selection.table(key.scope())?.evict(key.key())?;
+        for record in with_last_run(key)? {
+            is_dropped |= selection.table(record.scope())?.evict(record.key())?;
+        }
     }
     if !is_dropped {
         return Ok(report_not_found(&selection));
     }
     writeln!(io::stdout(), "evicted")?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns `key`, followed by the key of its last run if it names a job.
+fn with_last_run(key: &RecordKey) -> Result<Vec<RecordKey>, Error> {
+    let mut keys = vec![key.clone()];
+    if key.scope() == slot::SCOPE.as_bytes() {
+        keys.push(last_run::key_of(key)?);
+    }
+    Ok(keys)
 }
 
 fn report_not_found(selection: &Selection) -> ExitCode {

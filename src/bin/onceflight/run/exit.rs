@@ -41,6 +41,10 @@ impl Exit {
         Self::new(OWN_ERROR, why)
     }
 
+    pub fn code(&self) -> u8 {
+        self.code
+    }
+
     /// Prints the message, and returns the exit code.
     pub fn report(self) -> u8 {
         self.why.inspect(|why| notify(why));

@@ -33,18 +33,25 @@ pub enum End {
 }
 
 impl End {
-    /// Returns the exit code. If the job was killed by a termination signal that this process also
-    /// received, this function does not return. It terminates this process with the same signal.
+    /// Returns the exit code, as a shell would report it.
     pub fn code(self) -> u8 {
         match self {
             Self::Finished(code) | Self::Killed(code) => code,
             Self::TimeLimit => exit::TIME_LIMIT,
-            Self::Interrupted(status) => match status.signal() {
-                Some(signal @ (SIGHUP | SIGINT | SIGTERM)) => system::terminate_with(signal),
-                _ => code_of(status),
-            },
+            Self::Interrupted(status) => code_of(status),
             Self::Superseded => exit::SUPERSEDED,
         }
+    }
+
+    /// Returns the exit code. If the job was killed by a termination signal that this process also
+    /// received, this function does not return. It terminates this process with the same signal.
+    pub fn code_or_terminate(self) -> u8 {
+        if let Self::Interrupted(status) = self
+            && let Some(signal @ (SIGHUP | SIGINT | SIGTERM)) = status.signal()
+        {
+            system::terminate_with(signal);
+        }
+        self.code()
     }
 }
 

@@ -5,7 +5,7 @@
 //! | finished | get its result | get its result while it is cached |
 //! | was killed, or reached its time limit | get its result | run the job again, unless the run had `--at-most-once` |
 //! | was interrupted, or this process was lost | one takes over, unless the run or the follower has `--at-most-once` | as for followers |
-//! | could not be started | one tries to start it | run it |
+//! | could not be started | one tries to start it | run it, or get the result that this command was to replace |
 //!
 //! The job continues while the store is unavailable, even beyond the lease. The job is stopped only
 //! when another command has claimed the key.
@@ -19,16 +19,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use onceflight::store::{Held, Release, Settled, SqliteStore};
-use onceflight::{Error, ErrorKind};
+use onceflight::{Error, ErrorKind, Response};
 
 use super::capture::Recording;
 use super::exit::{self, Exit, notify};
 use super::job::{End, Job};
+use super::last_run::LastRun;
 use super::lease::Lease;
 use super::options::{self, Options};
 use super::output::{MAX_STORED, Output};
 use super::record::{Outcome, Run};
 use super::relay::Relay;
+use super::replace::Replaced;
 use super::signals::{Event, Signals};
 use super::spool::SpoolWriter;
 use super::{STORE_TIMEOUT, Slot, after};
@@ -37,11 +39,12 @@ use super::{STORE_TIMEOUT, Slot, after};
 const ENCLOSING_RUNS_VAR: &str = "ONCEFLIGHT_RUNS";
 
 /// A successful claim.
-#[derive(Clone, Copy)]
 pub struct LeadGrant {
     pub held: Held,
     /// Whether the previous run was lost.
     pub is_takeover: bool,
+    /// The cached result that the claim has removed.
+    pub replaced: Option<Replaced>,
 }
 
 /// Returns whether this process was started by the job of the given run.
@@ -51,7 +54,7 @@ pub fn is_within(run: &Run) -> bool {
 
 pub fn lead(
     slot: &Slot,
-    granted: LeadGrant,
+    granted: &LeadGrant,
     options: &Options,
     signals: &Signals,
 ) -> Result<u8, Exit> {
@@ -73,11 +76,11 @@ pub fn lead(
         Ok((end, recording))
     });
     let (end, Recording { output, stdout_len, mut spool, relay }) =
-        recorded.inspect_err(|_| lead.release(granted.is_takeover))?;
+        recorded.inspect_err(|error| lead.undo_claim(granted, &run, error.code()))?;
     (run.ended, run.stdout_len) = (Some(options::now()), run.is_captured.then_some(stdout_len));
+    let code = end.code();
     match end {
         End::Finished(_) | End::Killed(_) | End::TimeLimit => {
-            let code = end.code();
             spool.end(code);
             let is_cached = match end {
                 End::Finished(_) => code == 0 || !options.retry_failed,
@@ -87,7 +90,10 @@ pub fn lead(
                 spool.settle();
             }
         }
-        End::Interrupted(_) => lead.release(options.at_most_once),
+        End::Interrupted(_) => {
+            lead.release(options.at_most_once);
+            lead.record_last_run(&LastRun::cancelled(&run, code));
+        }
         End::Superseded => {
             notify("the job was stopped, because another command has taken over");
         }
@@ -96,7 +102,7 @@ pub fn lead(
     // A slow reader such as a pager gets unlimited time, unless this process must exit.
     let may_wait = matches!(end, End::Finished(_) | End::Killed(_));
     let is_written = relay.finish(if may_wait { Duration::MAX } else { STORE_TIMEOUT });
-    Ok(match end.code() {
+    Ok(match end.code_or_terminate() {
         // The job succeeded, but its output could not be written. The command fails, because
         // without onceflight the job's own write would have failed.
         0 if !is_written => exit::OWN_ERROR,
@@ -143,8 +149,7 @@ impl Lead<'_> {
             outcome.run.epoch = held.epoch;
             outcome.output.shorten(max);
             let response = outcome.encode();
-            // Each 256 KiB adds a second, to allow for slow links.
-            let time = STORE_TIMEOUT + Duration::from_secs(response.data().len() as u64 >> 18);
+            let time = transfer_timeout(&response);
             match self.retry(time, |until| store.complete(key, held, &response, ttl(), until)) {
                 Err(error) if error.kind() == ErrorKind::TooLarge && max > 2 => max /= 2,
                 // The store may have lost the record since the last heartbeat.
@@ -157,6 +162,11 @@ impl Lead<'_> {
                 completed => break completed,
             }
         };
+        let is_latest = !matches!(completed, Ok(Settled::Stale));
+        // The run is recorded before the purge, during which the next run could already end.
+        if is_latest {
+            self.record_last_run(&LastRun::completed(&outcome.run, outcome.code));
+        }
         match &completed {
             Ok(Settled::Done) => self.purge_expired(outcome.output.end()),
             Ok(Settled::Stale) => {
@@ -169,7 +179,7 @@ impl Lead<'_> {
                  {error}"
             )),
         }
-        !matches!(completed, Ok(Settled::Stale))
+        is_latest
     }
 
     /// Purges expired records. No process lives long enough to purge on a timer. Instead, a purge
@@ -183,6 +193,40 @@ impl Lead<'_> {
             // checkpoint the WAL, which costs four more syncs. It is faster to let the next command
             // read a short WAL.
             std::mem::forget(Arc::clone(store));
+        }
+    }
+
+    /// Settles the claim of a job that did not start. `code` is this command's exit code.
+    fn undo_claim(&self, granted: &LeadGrant, run: &Run, code: u8) {
+        let is_restored =
+            granted.replaced.as_ref().is_some_and(|replaced| self.restore(replaced, run));
+        if !is_restored {
+            self.release(granted.is_takeover);
+        }
+        if code != exit::SUPERSEDED {
+            self.record_last_run(&LastRun::cancelled(run, code));
+        }
+    }
+
+    /// Stores a replaced result again, and returns whether that succeeded.
+    fn restore(&self, replaced: &Replaced, unstarted: &Run) -> bool {
+        let Slot { store, key } = self.slot;
+        let held = self.lease.close();
+        let Some(response) = replaced.restore(unstarted) else { return false };
+        let complete =
+            |until| store.complete(key, held, &response, replaced.remaining_ttl(), until);
+        self.retry(transfer_timeout(&response), complete).is_ok()
+    }
+
+    /// Records a run for the job list. A failure affects neither the job nor its exit code.
+    fn record_last_run(&self, last_run: &LastRun) {
+        if self.options.key.is_none() || !self.slot.store.capabilities().lists_records {
+            return;
+        }
+        if let Err(error) = last_run.write(self.slot)
+            && self.options.verbose
+        {
+            notify(format_args!("this run could not be added to the job list: {error}"));
         }
     }
 
@@ -218,4 +262,9 @@ impl Lead<'_> {
             }
         }
     }
+}
+
+/// Returns the timeout for storing a response. Each 256 KiB adds a second, to allow for slow links.
+fn transfer_timeout(response: &Response) -> Duration {
+    STORE_TIMEOUT + Duration::from_secs(response.data().len() as u64 >> 18)
 }

@@ -12,6 +12,7 @@
 mod capture;
 mod exit;
 mod job;
+pub mod last_run;
 mod lead;
 mod lease;
 mod options;
@@ -20,6 +21,7 @@ mod period;
 mod process_tree;
 mod record;
 mod relay;
+mod replace;
 mod retry;
 mod signals;
 pub mod slot;
@@ -80,7 +82,7 @@ pub fn show_output(result: &Response) -> Result<ExitCode, CommandError> {
 
 fn once(options: &Options) -> Result<u8, Exit> {
     let signals = Signals::watch()?;
-    let alone = || Ok(Job::new(options, &signals).run()?.code());
+    let alone = || Ok(Job::new(options, &signals).run()?.code_or_terminate());
     if options.key.is_none() && has_input()? {
         if options.period.is_some() || options.at_most_once {
             return Err(Exit::own(
@@ -100,7 +102,7 @@ fn once(options: &Options) -> Result<u8, Exit> {
         Ok(store) => {
             let slot = Slot { store, key };
             match wait::for_lead(&slot, options, retry) {
-                Ok(granted) => return lead::lead(&slot, granted, options, &signals),
+                Ok(granted) => return lead::lead(&slot, &granted, options, &signals),
                 Err(NoLead::Exit(exit)) => return Err(exit),
                 Err(NoLead::StoreUnavailable(error)) => error,
             }
@@ -116,10 +118,12 @@ fn once(options: &Options) -> Result<u8, Exit> {
     alone()
 }
 
+/// Opens the store, and retries only while its server is unavailable. Repeating a rejected login
+/// could make the server lock the account.
 fn connect(options: &Options, retry: &mut ConnectRetry) -> Result<Arc<dyn Store>, Error> {
     loop {
         match slot::open_store(options) {
-            Err(error) if error.kind() == ErrorKind::Store => retry.back_off(error)?,
+            Err(error) if error.is_unavailable() => retry.back_off(error)?,
             opened => return opened,
         }
     }

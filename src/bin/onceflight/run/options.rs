@@ -9,6 +9,7 @@ use clap::{Args, Command, ValueHint};
 use onceflight::store::{Claim, Token};
 use tz::TimeZone;
 
+use super::last_run;
 use super::period::{self, Period, Span};
 use crate::command::{self, CommandError, StoreArgs, require};
 use crate::units;
@@ -83,9 +84,10 @@ pub struct Options {
     zone: Option<TimeZone>,
     /// Cache the result this long after the job ends
     ///
-    /// For example 90s, 1h30m or 7d. With 0, a key only prevents overlapping runs.
+    /// For example 90s, 1h30m or 7d. With 0, a key only prevents overlapping runs. A result that
+    /// was cached for longer is not replayed after this time, unless its run had --at-most-once.
     #[arg(long, value_name = "TIME", value_parser = time, conflicts_with = "once_a")]
-    ttl: Option<Duration>,
+    pub ttl: Option<Duration>,
     /// Cache the result only if the exit code is 0
     ///
     /// A failure that another command has cached is ignored too, unless that command had
@@ -195,6 +197,11 @@ impl Options {
         expiry.duration_since(SystemTime::now()).unwrap_or_default()
     }
 
+    /// Returns whether neither `--ttl` nor `--once-a` says how often the job runs.
+    pub fn has_default_ttl(&self) -> bool {
+        self.ttl.is_none() && self.period.is_none()
+    }
+
     /// Returns how long an outage of the store is tolerated after a run has started.
     pub fn outage_timeout(&self) -> Duration {
         (self.lease * 2).max(super::STORE_TIMEOUT)
@@ -202,11 +209,13 @@ impl Options {
 
     /// Returns a claim on the job's record that neither takes over nor waits.
     pub fn claim(&self, token: Token) -> Claim<'static> {
+        // A lost leader cannot record its last run, so the job's own record keeps it in the list.
+        let retention = if self.key.is_some() { last_run::RETENTION } else { DAY };
         Claim {
             token,
             fingerprint: None,
             lease: Some(self.lease),
-            keep: (!self.at_most_once).then_some(DAY),
+            keep: (!self.at_most_once).then_some(retention),
             take_over: false,
             watch: false,
             following: None,

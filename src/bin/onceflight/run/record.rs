@@ -7,6 +7,7 @@
 //! | response | the same line, followed by the chunks of the [`Output`]; the status is the exit code |
 
 use std::fmt;
+use std::time::Duration;
 
 use onceflight::Response;
 use onceflight::store::{Held, Record};
@@ -40,6 +41,9 @@ pub struct Run {
     /// The number of bytes that the job wrote to stdout. Checkpoints and the records of earlier
     /// versions lack this.
     pub stdout_len: Option<u64>,
+    /// Whether a later command has stored this result again, because it could not start its own
+    /// job. The ID and the epoch are then those of that command.
+    pub is_restored: bool,
 }
 
 impl Run {
@@ -58,6 +62,7 @@ impl Run {
             is_captured: !options.no_capture,
             ended: None,
             stdout_len: None,
+            is_restored: false,
         }
     }
 
@@ -87,6 +92,7 @@ impl Run {
             "command": self.command,
             "ended": self.ended,
             "stdout_len": self.stdout_len,
+            "restored": self.is_restored,
         });
         format!("{line}\n").into()
     }
@@ -97,20 +103,19 @@ impl Run {
         let line = serde_json::from_slice(line).ok().filter(|it: &Value| it["run"] == FORMAT)?;
         // The ID is validated because it is used as a file name.
         let id = line["id"].as_str().filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit()))?;
-        // Times too far in the future are rejected, because they cannot be formatted.
-        let time = |name: &str| line[name].as_i64().filter(|time| *time < 1 << 37);
         let run = Self {
             id: id.into(),
             epoch: line["epoch"].as_u64()?,
             host: line["host"].as_str()?.into(),
             process: line["process"].as_u64()?,
-            invoked_at: time("asked")?,
-            since: time("since")?,
+            invoked_at: decode_time(&line["asked"])?,
+            since: decode_time(&line["since"])?,
             at_most_once: line["at_most_once"] == true,
             is_captured: line["captured"] != false,
             command: line["command"].as_str().map(Into::into),
-            ended: time("ended"),
+            ended: decode_time(&line["ended"]),
             stdout_len: line["stdout_len"].as_u64(),
+            is_restored: line["restored"] == true,
         };
         Some((run, rest))
     }
@@ -119,6 +124,11 @@ impl Run {
     /// the record's key already contains the command line.
     pub(super) fn has_command_of(&self, options: &Options) -> bool {
         options.key.is_none() || self.command == Some(slot::command_hash(options, &self.id))
+    }
+
+    /// Returns the time since the job ended, if its end was recorded.
+    pub(super) fn age(&self) -> Option<Duration> {
+        Some(options::system_time(self.ended?).elapsed().unwrap_or_default())
     }
 
     /// Returns whether this run belongs to a period before the one in `options`.
@@ -132,6 +142,12 @@ impl fmt::Display for Run {
         let since = options::timestamp(self.since);
         write!(f, "{} (process {}, since {since})", self.host.escape_debug(), self.process)
     }
+}
+
+/// Decodes seconds since 1970. Times too far in the future are rejected, because they cannot be
+/// formatted.
+pub(super) fn decode_time(value: &Value) -> Option<i64> {
+    value.as_i64().filter(|time| *time < 1 << 37)
 }
 
 /// A finished run.

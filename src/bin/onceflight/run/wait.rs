@@ -5,12 +5,15 @@
 //! that the follower has seen. The store then returns that leader's result even if the result is
 //! not cached. Between claims, the follower prints new output from the leader's local output file,
 //! the *spool*, if there is one.
+//!
+//! A command with `--anew` waits like a follower, but accepts only the result of a run that began
+//! after its first claim. It replaces any other result once that run has ended (`replace.rs`).
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use onceflight::store::{
-    Claim, Claimed, Grant, Heard, Held, News, Record, RecordKey, RecordState, Release, Token,
+    Claim, Claimed, Grant, Heard, Held, News, Record, RecordState, Release, Token,
 };
 use onceflight::{Error, ErrorKind, Response};
 
@@ -19,18 +22,19 @@ use super::lead::{self, LeadGrant};
 use super::options::Options;
 use super::output::Printer;
 use super::record::{Outcome, Run};
+use super::replace::{self, Decision, Replaced};
 use super::retry::ConnectRetry;
 use super::spool::SpoolReader;
 use super::wait_timer::WaitTimer;
 use super::{STORE_TIMEOUT, Slot, after};
-use crate::command;
 
 /// Interval at which a follower polls a spool.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The scope of the lock records which ensure that only one command invalidates a result.
-const INVALIDATION_SCOPE: &str = "onceflight-run: dropping";
+/// Without `--ttl` or `--once-a`, the replay of an older result is always reported. Such a command
+/// is probably a scheduled start that the user expects to run the job.
+const MAX_SILENT_AGE: Duration = Duration::from_secs(3600);
 
 /// The next action after a claim.
 enum Step {
@@ -79,7 +83,7 @@ pub fn for_lead(
         slot,
         options,
         token: Token::draw().map_err(|error| NoLead::Exit(Exit::own(error)))?,
-        must_forget: options.anew,
+        outdated_epoch: None,
         may_take_over: false,
         following: None,
         run: None,
@@ -94,7 +98,7 @@ pub fn for_lead(
         timer: WaitTimer::start(options),
     };
     loop {
-        let pause = match waiter.claim() {
+        let pause = match waiter.claim(None) {
             Ok(Step::Lead(granted)) => return Ok(granted),
             Ok(Step::Again(pause)) => pause,
             Err(NoLead::StoreUnavailable(error)) if waiter.following.is_some() => {
@@ -124,9 +128,8 @@ struct Waiter<'c> {
     slot: &'c Slot,
     options: &'c Options,
     token: Token,
-    /// Set while `--anew` still has to invalidate the results of runs that started before this
-    /// command.
-    must_forget: bool,
+    /// The latest epoch whose result `--anew` does not accept, once this command has seen one.
+    outdated_epoch: Option<u64>,
     /// The last claim found a lost run that may be repeated.
     may_take_over: bool,
     /// The epoch of the first leader that this command has seen.
@@ -150,26 +153,19 @@ struct Waiter<'c> {
 }
 
 impl Waiter<'_> {
-    /// Implements `--anew` by invalidating the cached result, or the future result of the run in
-    /// progress.
-    ///
-    /// With `--skip` or `--wait`, this command might exit without running the job. In that case a
-    /// run in progress is not invalidated, and this function is called again before the next claim.
-    fn forget(&mut self) -> Result<(), Error> {
-        let Self { slot: Slot { store, key }, options, .. } = *self;
-        let is_live = |record: Record| record.lease_left.is_some_and(|left| !left.is_zero());
-        let may_give_up = options.skip || options.wait.is_some();
-        if may_give_up && store.read(key, self.deadline(STORE_TIMEOUT))?.is_some_and(is_live) {
-            return Ok(());
-        }
-        store.forget(key, self.deadline(STORE_TIMEOUT))?;
-        (self.must_forget, self.following, self.spool) = (false, None, None);
-        Ok(())
+    /// Returns whether `--anew` allows this command to share a run.
+    fn accepts(&self, run: &Run) -> bool {
+        let is_new = self.outdated_epoch.is_some_and(|outdated| run.epoch > outdated);
+        !self.options.anew || is_new && !run.is_restored && run.has_command_of(self.options)
     }
 
-    /// Returns whether the result of a run is valid for this command.
-    fn accepts(&self, run: &Run) -> bool {
-        !self.options.anew || !self.must_forget && run.has_command_of(self.options)
+    /// Returns the first epoch whose result this command wants, even if that result is not cached.
+    fn awaited_epoch(&self) -> Option<u64> {
+        if self.options.anew {
+            self.outdated_epoch.map(|outdated| outdated.saturating_add(1))
+        } else {
+            self.following
+        }
     }
 
     /// Returns the deadline for a request to the store, which `--wait` shortens for a follower.
@@ -193,11 +189,10 @@ impl Waiter<'_> {
         fail(exit::WAIT_TIMEOUT, format!("timed out after waiting {wait} for {run}"))
     }
 
-    fn claim(&mut self) -> Result<Step, NoLead> {
+    /// Claims the job's record. With `replaced`, the claim leads even if a result is cached.
+    fn claim(&mut self, replaced: Option<Replaced>) -> Result<Step, NoLead> {
         let Self { slot: Slot { store, key }, options, .. } = *self;
-        if self.must_forget {
-            self.forget()?;
-        }
+        let is_replacing = replaced.is_some();
         // This command makes no claim while the leader has time to restore its record. If a record
         // exists but names no run, the leader has not restored it. Another follower has created
         // that record with a claim, and is about to release it.
@@ -214,7 +209,7 @@ impl Waiter<'_> {
             take_over: (std::mem::take(&mut self.may_take_over) || options.anew)
                 && !defers_takeover,
             watch: !options.skip,
-            following: self.following,
+            following: if is_replacing { Some(Claim::REPLACING) } else { self.awaited_epoch() },
             ..options.claim(self.token)
         };
         // A follower's timeout is shorter than the lease, so the follower detects any outage that
@@ -238,19 +233,25 @@ impl Waiter<'_> {
             }
         }
         match claimed {
-            Claimed::Lead(grant) => self.lead(&grant, was_unavailable),
-            Claimed::Completed(response) => self.show_result(&response),
+            Claimed::Lead(grant) => self.lead(&grant, replaced, was_unavailable),
+            Claimed::Completed(response) => self.handle_result(&response),
             Claimed::InProgress { epoch, lease_left } => self.follow(epoch, lease_left),
             Claimed::Unknown if defers_takeover => {
                 self.is_blocked = true;
                 Ok(Step::Again(CLAIM_INTERVAL.min(options.lease / 4)))
             }
             Claimed::Unknown => self.handle_lost_run(),
-            Claimed::Mismatch => fail_on_foreign_record(),
+            Claimed::Mismatch if is_replacing => fail_on_foreign_record(),
+            Claimed::Mismatch => self.handle_foreign_record(),
         }
     }
 
-    fn lead(&mut self, grant: &Grant, was_unavailable: bool) -> Result<Step, NoLead> {
+    fn lead(
+        &mut self,
+        grant: &Grant,
+        replaced: Option<Replaced>,
+        was_unavailable: bool,
+    ) -> Result<Step, NoLead> {
         let Self { slot: Slot { store, key }, options, .. } = *self;
         let held = Held { token: self.token, epoch: grant.epoch };
         let release_grant =
@@ -293,37 +294,66 @@ impl Waiter<'_> {
             let last = last.or(self.run.take());
             notify(format_args!("taking over: {} has no result", describe_run(last.as_ref())));
         }
-        Ok(Step::Lead(LeadGrant { held, is_takeover: grant.taken_over }))
+        Ok(Step::Lead(LeadGrant { held, is_takeover: grant.taken_over, replaced }))
     }
 
     /// Returns whether the leader of the followed run might still be alive, and still has time to
-    /// restore its lost record. Returns `false` for a run that `--anew` has invalidated, because
-    /// its record was removed on purpose.
+    /// restore its lost record. Returns `false` for a run that was invalidated with
+    /// [`forget`](onceflight::store::Store::forget), because its record was removed on purpose.
     fn leader_may_reclaim(&self) -> bool {
         self.reclaim_deadline.is_none_or(|deadline| Instant::now() < deadline)
             && self.run.as_ref().is_some_and(|run| Some(run.epoch) >= self.following)
             && self.spool.as_ref().is_none_or(SpoolReader::has_leader)
     }
 
-    fn show_result(&mut self, response: &Response) -> Result<Step, NoLead> {
+    /// Shows a stored result, unless this command has to replace it.
+    fn handle_result(&mut self, response: &Response) -> Result<Step, NoLead> {
         self.end_with_spool()?;
-        let Some(Outcome { run, code, output }) = Outcome::decode(response) else {
-            return fail_on_foreign_record();
+        let Some(outcome) = Outcome::decode(response) else {
+            return self.handle_foreign_record();
         };
-        if !self.accepts(&run) {
-            self.must_forget = true;
+        let run = &outcome.run;
+        if !self.accepts(run) {
+            self.outdated_epoch = self.outdated_epoch.max(Some(run.epoch));
+        } else if self.following.is_some() && run.is_restored {
+            // The followed job never started, so this command starts over.
+            self.following = None;
+            self.reclaim_deadline = None;
+            self.run = None;
             return Ok(Step::Again(Duration::ZERO));
+        } else if self.following.is_some() || self.options.anew {
+            return self.show_result(outcome, false);
         }
-        let is_replay = self.following.is_none();
-        let is_retried = code != 0 && self.options.retry_failed && !run.at_most_once;
-        if is_replay && (is_retried || run.is_before(self.options)) {
-            self.is_blocked = !self.drop_result(&run)?;
-            return Ok(Step::Again(POLL_INTERVAL * 5));
+        match replace::decide(self.slot, self.options, self.token, response, run)? {
+            Decision::Replay => self.show_result(outcome, true),
+            Decision::Replace(replaced) => self.claim(Some(replaced)),
+            Decision::Wait => {
+                self.is_blocked = true;
+                Ok(Step::Again(POLL_INTERVAL * 5))
+            }
+            Decision::ClaimAgain => Ok(Step::Again(POLL_INTERVAL)),
         }
+    }
+
+    /// Handles a record that this version cannot read, which only `--anew` replaces.
+    fn handle_foreign_record(&mut self) -> Result<Step, NoLead> {
+        if !self.options.anew {
+            return fail_on_foreign_record();
+        }
+        self.claim(Some(Replaced::unreadable()))
+    }
+
+    /// Prints a result, and exits with its code. `is_replay` is set if this command has not waited
+    /// for the run.
+    fn show_result(&mut self, outcome: Outcome, is_replay: bool) -> Result<Step, NoLead> {
+        let Outcome { run, code, output } = outcome;
         if self.run.as_ref().is_some_and(|shown| shown.id != run.id) {
             self.printer.reset_output();
         }
-        if is_replay && code == 0 && is_interactive(self.options) {
+        let is_old = run.age().is_some_and(|age| age > MAX_SILENT_AGE);
+        let reports_replay =
+            is_interactive(self.options) || is_old && self.options.has_default_ttl();
+        if is_replay && code == 0 && reports_replay {
             notify(format_args!(
                 "replaying the cached result of the run on {run}; --anew runs it again"
             ));
@@ -354,34 +384,6 @@ impl Waiter<'_> {
         fail(exit::OWN_ERROR, format!("{cause}. The job exited with {code}; {remedy}"))
     }
 
-    /// Invalidates an outdated result, and returns whether this command did so.
-    ///
-    /// A result expires with its period, but clocks differ between machines, so a command in the
-    /// next period may still find the result. A command with `--retry-failed` may also find a
-    /// failure that was cached by a command without that flag.
-    ///
-    /// If two commands invalidated the same result, the slower `forget` could hit the next run
-    /// instead. A lock record therefore selects one command. Even that command does not invalidate
-    /// a result that is about to expire, because the next run could start before the `forget`
-    /// arrives.
-    fn drop_result(&self, old: &Run) -> Result<bool, Error> {
-        let Slot { store, key } = self.slot;
-        let lock_lease = STORE_TIMEOUT * 3;
-        let claim = command::internal_claim(self.token, lock_lease);
-        if let Claimed::Lead(_) = store.claim(
-            &RecordKey::new(INVALIDATION_SCOPE, &old.id)?,
-            &claim,
-            after(STORE_TIMEOUT),
-        )? && let Some(record) = store.read(key, after(STORE_TIMEOUT))?
-            && record.epoch == old.epoch
-            && record.expires_in.is_none_or(|left| left > lock_lease)
-        {
-            store.forget(key, after(STORE_TIMEOUT))?;
-            return Ok(true);
-        }
-        Ok(false)
-    }
-
     fn follow(&mut self, epoch: u64, lease_left: Option<Duration>) -> Result<Step, NoLead> {
         let Self { slot: Slot { store, .. }, options, .. } = *self;
         if options.skip {
@@ -392,6 +394,7 @@ impl Waiter<'_> {
             return end(0);
         }
         let following = *self.following.get_or_insert(epoch);
+        self.outdated_epoch.get_or_insert(epoch);
         let mut pause =
             lease_left.map_or(CLAIM_INTERVAL, |left| CLAIM_INTERVAL.min(left + POLL_INTERVAL));
         if self.run.as_ref().is_none_or(|run| run.epoch != epoch) {
@@ -430,8 +433,8 @@ impl Waiter<'_> {
             return fail(exit::OWN_ERROR, why);
         }
         self.printer.reset_output();
-        // If `--anew` has invalidated the run in progress, the store reports an epoch that is later
-        // than the run's own epoch. The output of such a run is not shown.
+        // In releases up to 0.1.1, `--anew` invalidates the run in progress. The store then reports
+        // an epoch that is later than the run's own epoch. The output of such a run is not shown.
         self.spool =
             SpoolReader::open(&run).filter(|_| run.epoch >= following && self.accepts(&run));
         if self.options.verbose {
