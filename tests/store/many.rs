@@ -21,6 +21,8 @@ suite!(
     each_key_gets_the_outcome_of_run,
     batch_takes_few_store_calls,
     stale_copies_take_few_store_calls,
+    claim_many_replaces_only_expired_records,
+    concurrent_batches_lead_each_expired_key_once,
     read_many_and_evict_many_match_the_single_calls,
     overlapping_batches_execute_each_key_once,
     zero_ttl_response_reaches_a_busy_batch,
@@ -166,8 +168,7 @@ fn stale_copies_take_few_store_calls(world: &World) {
     assert_roles(&one.run_many(&keys, responses), &keys, Role::Led);
     assert!(singles() < 10);
     let refreshed = one.run_many(&keys, |missing| {
-        // Postgres and MySQL claim expired records one by one.
-        singles();
+        assert!(singles() < 10);
         for table in [&one, &other] {
             assert_roles(
                 &table.run_many(&keys, |_| panic!("all are stale")),
@@ -179,8 +180,70 @@ fn stale_copies_take_few_store_calls(world: &World) {
         responses(missing)
     });
     assert_roles(&refreshed, &keys, Role::Led);
-    // MySQL keeps the row of an evicted record, so it claims the copies one by one too.
-    assert!(singles() < if world.backend.name == "mysql" { 110 } else { 10 });
+    assert!(singles() < 10);
+}
+
+fn claim_many_replaces_only_expired_records(world: &World) {
+    if !has_batch_operations(world) {
+        return;
+    }
+    let store = world.store();
+    let keys = ["expired", "evicted", "followed", "fresh", "led"].map(|name| world.key(name));
+    let held = keys.each_ref().map(|key| store.lead(key, &claim()).held);
+    for (index, ttl) in [(0, Duration::ZERO), (2, Duration::ZERO), (3, LONG)] {
+        assert_eq!(store.complete(&keys[index], held[index], b"old", ttl), Settled::Done);
+    }
+    assert!(store.0.evict(&keys[1], soon()).unwrap());
+    for key in [&keys[0], &keys[2]] {
+        eventually("its expiry", || store.read(key).is_none().then_some(()));
+    }
+    let mut claims = keys.each_ref().map(|key| (key, claim()));
+    claims[0].1.fingerprint = Some(b"another payload");
+    claims[2].1.following = Some(held[2].epoch);
+    let results = store.0.claim_many(&claims, soon()).unwrap();
+    for index in [0, 1] {
+        let (key, claim) = claims[index];
+        let Some(Claimed::Lead(grant)) = &results[index] else { panic!("{results:?}") };
+        assert!(grant.epoch > held[index].epoch && grant.attempt == 1 && !grant.taken_over);
+        let record = store.record(key);
+        assert_eq!((record.fingerprint.as_deref(), record.response), (claim.fingerprint, None));
+        let new_lead = Held { token: claim.token, epoch: grant.epoch };
+        assert_eq!(store.complete(key, new_lead, b"new", LONG), Settled::Done);
+        assert!(store.record(key).expires_in > Some(LONG / 2));
+    }
+    let is_unchanged = matches!(
+        results[2..],
+        [
+            Some(Claimed::Completed(_)),
+            Some(Claimed::Completed(_)),
+            Some(Claimed::InProgress { .. })
+        ]
+    );
+    assert!(is_unchanged, "{results:?}");
+}
+
+/// Each process replaces the expired records of one batch, and only one may get each lead.
+fn concurrent_batches_lead_each_expired_key_once(world: &World) {
+    let tables = [table(world), table(world)];
+    let keys = names(100);
+    let requests = keys.iter().map(|key| tables[0].request(key).ttl(Duration::ZERO));
+    let Ok(_) = tables[0].try_run_many(requests, |missing| {
+        Ok::<_, Infallible>(vec![response("old"); missing.len()])
+    });
+    for key in &keys {
+        eventually("its expiry", || tables[0].look_up(key).unwrap().is_none().then_some(()));
+    }
+    let executions = AtomicUsize::new(0);
+    concurrently(2, |number| {
+        let outcomes = tables[number].run_many(&keys, |missing| {
+            executions.fetch_add(missing.len(), Ordering::Relaxed);
+            responses(missing)
+        });
+        for (key, outcome) in keys.iter().zip(outcomes) {
+            assert_eq!(outcome.unwrap().value, response(key));
+        }
+    });
+    assert_eq!(executions.into_inner(), keys.len());
 }
 
 fn read_many_and_evict_many_match_the_single_calls(world: &World) {

@@ -14,6 +14,7 @@ use super::MysqlStore;
 use super::statements::fill;
 use super::wire::MysqlReply;
 use crate::error::Error;
+use crate::store::sql::claim::ExistingRecord;
 use crate::store::sql::rows::{self, Cells};
 use crate::store::sql::{self, SqlParam, SqlParams, ops};
 use crate::store::{
@@ -48,10 +49,11 @@ pub(super) fn claim(
     let read = fill(READ) + &ids(claims.iter().map(|(key, _)| *key));
     let before = store.pool.with(deadline, |connection| connection.query(&read, deadline))?;
     let mut rows = by_id(before);
-    let new: Vec<_> = claims.iter().filter(|(key, _)| !rows.contains_key(&key.id())).collect();
-    if !new.is_empty() {
+    let vacant = claims.iter().filter(|(key, claim)| is_vacant(key, claim, rows.get(&key.id())));
+    let vacant: Vec<_> = vacant.collect();
+    if !vacant.is_empty() {
         let (mut insert, new_row) = (INSERT.to_owned(), fill(NEW_ROW));
-        for (key, claim) in &new {
+        for (key, claim) in &vacant {
             let (id, lease, keep) = (key.id().0, claim.lease.into(), claim.keep.into());
             let (scope, name, fingerprint) =
                 (key.scope().into(), key.key().into(), claim.fingerprint.into());
@@ -61,19 +63,39 @@ pub(super) fn claim(
             insert.push(',');
         }
         insert.pop();
-        insert.push_str(" ON DUPLICATE KEY UPDATE id = id"); // A concurrent claim may have won.
-        let read = fill(READ) + &ids(new.iter().map(|(key, _)| *key));
+        insert.push(' ');
+        insert.push_str(include_str!("sql/claim_many.sql"));
+        let read = fill(READ) + &ids(vacant.iter().map(|(key, _)| *key));
         rows.extend(change(store, &insert, &read, true, deadline)?);
     }
     let outcome = |(key, claim): &(&RecordKey, Claim<'_>)| {
         let (id, row) = (key.id(), rows.get(&key.id())?);
-        let cells = Cells { row, id };
-        key.check(cells.bytes(15).ok()?, cells.bytes(16).ok()?).ok()?;
-        ops::outcome(row, id, claim)
+        has_key(row, key).then(|| ops::outcome(row, id, claim))?
     };
     let mut results: Vec<_> = claims.iter().map(outcome).collect();
     store.highest.observe_batch(highest_seen, &mut results);
     Ok(results)
+}
+
+/// Returns whether the batch may grant this claim a lead, given the key's row from [`READ`].
+///
+/// A claim that follows a lead is left to the single call, because that claim must receive the
+/// lead's response even if the response has expired by the time of the insert.
+fn is_vacant(key: &RecordKey, claim: &Claim<'_>, row: Option<&Row>) -> bool {
+    let is_replaceable = |row| {
+        let Ok(found) = ExistingRecord::decode(row, key.id()) else { return false };
+        found.summary.is_expired && found.summary.held.token != claim.token && has_key(row, key)
+    };
+    claim.following.is_none() && row.is_none_or(is_replaceable)
+}
+
+/// Returns whether a row from [`READ`] has this scope and key.
+fn has_key(row: &Row, key: &RecordKey) -> bool {
+    let cells = Cells { row, id: key.id() };
+    match (cells.bytes(15), cells.bytes(16)) {
+        (Ok(scope), Ok(name)) => key.check(scope, name).is_ok(),
+        _ => false,
+    }
 }
 
 pub(super) fn renew(

@@ -85,6 +85,7 @@ fn claim_half(
         array(claims, Type::BYTEA_ARRAY, |(_, claim)| (&claim.token.0).into()),
         array(claims, Type::INT8_ARRAY, |(_, claim)| claim.lease.into()),
         array(claims, Type::INT8_ARRAY, |(_, claim)| claim.keep.into()),
+        array(claims, Type::BOOL_ARRAY, |(_, claim)| claim.following.is_some().into()),
     ];
     let mut results = vec![None; claims.len()];
     for row in query(store, &store.many.claim, &arrays, None, deadline)? {
@@ -92,8 +93,8 @@ fn claim_half(
             results[at] = ops::outcome(&row, claims[at].0.id(), &claims[at].1);
             continue;
         }
-        let inserted = column::<&[u8]>(&row, "body").unwrap_or_default().chunks_exact(24);
-        let epochs: HashMap<_, _> = inserted.map(|inserted| inserted.split_at(16)).collect();
+        let granted = column::<&[u8]>(&row, "body").unwrap_or_default().chunks_exact(24);
+        let epochs: HashMap<_, _> = granted.map(|lead| lead.split_at(16)).collect();
         for (outcome, id) in results.iter_mut().zip(&ids) {
             if let Some(epoch) = epochs.get(&id[..]).and_then(|epoch| epoch.first_chunk()) {
                 *outcome = Some(Claimed::Lead(Grant::retried(u64::from_be_bytes(*epoch), 1, None)));
