@@ -30,7 +30,6 @@ mod leases;
 mod listener;
 mod notify;
 mod pool;
-#[cfg(feature = "capi-core")]
 mod replace;
 mod request;
 mod scopes;

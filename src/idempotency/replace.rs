@@ -13,7 +13,17 @@
 //! `forget` evicts the guard before it changes the key's own record, and the guard is checked after
 //! the claim. A concurrent `forget` thus either makes that check fail, or comes late enough to
 //! invalidate the new lead or its response.
+//!
+//! When the check fails, that `forget` may not have reached the old response yet, or may have
+//! failed. The caller expects the old response to be gone in any case, so the replacement removes
+//! it. A [`Baseline`] distinguishes the old response from one that was computed after the `forget`.
 
+#![cfg_attr(not(feature = "capi-core"), allow(dead_code, reason = "only the C ABI replaces"))]
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::aux_keys::AuxRecord;
@@ -21,22 +31,73 @@ use super::claim::ClaimAttempt;
 use super::request::{Begun, ClaimRequest};
 use super::table::StoreTable;
 use crate::error::{Error, ErrorKind};
-use crate::store::Response;
+use crate::platform::sync::Mutex;
+use crate::store::{RecordKey, RecordState, Response};
 use crate::table::internal::Refresh;
+
+/// The number of recent guards whose baselines are kept. A guard can end without a replacement, so
+/// not every baseline is consumed.
+const MAX_BASELINES: usize = 4096;
+
+/// The baselines of this table's guards, oldest first. A baseline must outlast the lead of its
+/// guard, which a `forget` removes from the registry.
+#[derive(Default)]
+pub(super) struct Baselines(Mutex<VecDeque<Baseline>>);
+
+/// The records of a key when its guard was granted.
+struct Baseline {
+    /// The ID of the guard's lead.
+    guard: u64,
+    record: Version,
+    copy: Version,
+}
+
+/// Identifies the contents of a record.
+#[derive(Clone, Copy)]
+enum Version {
+    Missing,
+    Epoch(u64),
+    /// The record couldn't be read, or a running leader may still write it.
+    Unknown,
+}
 
 impl ClaimRequest {
     /// Converts this into a request for its key's guard. A key has one guard, whatever the
     /// fingerprint.
     pub fn into_guard(self) -> Self {
         let key = Arc::new(AuxRecord::Guard.key_of(&self.key));
-        Self { key, fingerprint: None, renewal: None, at_most_once: false, ..self }
+        let guarded = Some(self.key);
+        Self { key, guarded, fingerprint: None, renewal: None, at_most_once: false, ..self }
     }
 }
 
 impl StoreTable {
-    /// Stores a response with the request's options, after waiting for any running work. Returns
-    /// `Stale` if the lead with the ID `guard` has ended.
+    /// Stores a response with the request's options, after waiting for any running work.
+    ///
+    /// Returns `Stale` if the lead with the ID `guard` has ended. The key then has no response from
+    /// before that guard was granted.
     pub fn replace(
+        self: &Arc<Self>,
+        request: ClaimRequest,
+        guard: Option<u64>,
+        response: &Response,
+    ) -> Result<(), Error> {
+        let key = Arc::clone(&request.key);
+        let result = self.claim_and_complete(request, guard, response);
+        let is_stale = match &result {
+            Ok(()) => false,
+            Err(error) if error.kind() == ErrorKind::Stale => true,
+            // The baseline is kept, because the caller may try again with the same guard.
+            Err(_) => return result,
+        };
+        let baseline = guard.and_then(|guard| self.baselines.take(guard));
+        if is_stale && let Some(baseline) = baseline {
+            self.remove_old_response(&key, &baseline)?;
+        }
+        result
+    }
+
+    fn claim_and_complete(
         self: &Arc<Self>,
         request: ClaimRequest,
         guard: Option<u64>,
@@ -57,5 +118,62 @@ impl StoreTable {
             ErrorKind::TooLarge => driver.release_unused(lead.id),
             _ => driver.drop_lead(lead.id, driver.cleanup_deadline()),
         })
+    }
+
+    /// Reads and saves the baseline for the new guard of `key`.
+    pub(super) fn save_baseline(&self, guard: u64, key: &RecordKey) {
+        let read = |key: &RecordKey| self.store.read(key, self.driver.deadline());
+        let read_copy = || match read(&AuxRecord::StaleCopy.key_of(key)) {
+            Ok(copy) => copy.map_or(Version::Missing, |copy| Version::Epoch(copy.epoch)),
+            Err(_) => Version::Unknown,
+        };
+        let (record, copy) = match read(key) {
+            Ok(Some(record)) if record.state == RecordState::InProgress => {
+                (Version::Epoch(record.epoch), Version::Unknown)
+            }
+            Ok(Some(record)) => (Version::Epoch(record.epoch), read_copy()),
+            Ok(None) => (Version::Missing, read_copy()),
+            Err(_) => (Version::Unknown, Version::Unknown),
+        };
+        self.baselines.push(Baseline { guard, record, copy });
+    }
+
+    /// Forgets the key's record and deletes its stale copy, unless they are newer than `baseline`.
+    fn remove_old_response(&self, key: &RecordKey, baseline: &Baseline) -> Result<(), Error> {
+        if self.may_have_version(key, baseline.record)? {
+            self.driver.forget_record(key)?;
+        }
+        let copy = AuxRecord::StaleCopy.key_of(key);
+        if self.may_have_version(&copy, baseline.copy)? {
+            self.driver.evict_record(&copy)?;
+        }
+        Ok(())
+    }
+
+    fn may_have_version(&self, key: &RecordKey, version: Version) -> Result<bool, Error> {
+        Ok(match version {
+            Version::Missing => false,
+            Version::Unknown => true,
+            Version::Epoch(epoch) => {
+                let record = self.store.read(key, self.driver.deadline())?;
+                record.is_some_and(|record| record.epoch == epoch)
+            }
+        })
+    }
+}
+
+impl Baselines {
+    fn push(&self, baseline: Baseline) {
+        let mut baselines = self.0.lock();
+        if baselines.len() >= MAX_BASELINES {
+            baselines.pop_front();
+        }
+        baselines.push_back(baseline);
+    }
+
+    fn take(&self, guard: u64) -> Option<Baseline> {
+        let mut baselines = self.0.lock();
+        let index = baselines.iter().rposition(|baseline| baseline.guard == guard)?;
+        baselines.remove(index)
     }
 }

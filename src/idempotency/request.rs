@@ -281,6 +281,7 @@ impl<'t, 'r> Request<'t, 'r> {
             renewal,
             refresh: self.refresh,
             replaces: false,
+            guarded: None,
             recover: self.recover,
             at_most_once: self.at_most_once,
             hook: self.hook.and_then(|factory| factory.create(self.shared, self.at_most_once)),
@@ -347,6 +348,8 @@ pub(crate) struct ClaimRequest {
     pub refresh: Refresh,
     /// Whether the caller leads even if the key has a response. See `replace.rs`.
     pub replaces: bool,
+    /// The key whose guard this request claims. See `replace.rs`.
+    pub guarded: Option<Arc<RecordKey>>,
     pub recover: bool,
     pub at_most_once: bool,
     pub hook: Option<Box<dyn Hook>>,

@@ -104,14 +104,13 @@ impl Renewal {
         let expires_at = lead.cached_until?.saturating_add(self.staleness.stale_for);
         let ttl = if expires_at == NEVER { FOREVER } else { clock::left_until(expires_at) };
         let is_due = response.is_kept() && !self.is_done.load(Ordering::Relaxed);
-        is_due.then(|| CopyWrite::new(lead, response, ttl, self.outdated.lock().clone()))
+        is_due.then(|| CopyWrite::new(lead, response, ttl))
     }
 
     /// Replaces the copy of a single lead, and returns the TTL for the key's own record.
     ///
     /// # Errors
-    /// `Store` if the completion should be retried, and `TooLarge` if the outdated response stays
-    /// in place.
+    /// `Store` if the completion should be retried.
     pub(super) fn before_complete(
         &self,
         store: &dyn Store,
@@ -137,8 +136,11 @@ impl Renewal {
     /// too.
     fn on_copy_error(&self, error: Error) -> Result<(), Error> {
         match error.kind() {
-            ErrorKind::TooLarge if self.outdated().is_some() => Err(error),
-            ErrorKind::TooLarge => Ok(()),
+            // The old copy is gone, so the lead continues like the first leader of a key.
+            ErrorKind::TooLarge => {
+                self.set_outdated(None);
+                Ok(())
+            }
             ErrorKind::Store
                 if self.copy_failures.fetch_add(1, Ordering::Relaxed) < MAX_COPY_RETRIES =>
             {

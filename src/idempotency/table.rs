@@ -11,6 +11,7 @@ use super::group::LocalGroups;
 use super::leases::{Heartbeat, Housekeeper, LeadDriver};
 use super::listener::Listener;
 use super::pool::WorkerPool;
+use super::replace::Baselines;
 use super::stale::Backoffs;
 use crate::error::{Error, ErrorKind};
 use crate::hash::RandomState;
@@ -42,6 +43,7 @@ pub(crate) struct StoreTable {
     pub(super) work: Mutex<WorkByKey>,
     pub refresher: Refresher,
     pub(super) backoffs: Arc<Backoffs>,
+    pub(super) baselines: Baselines,
     /// The number of claims that wait for another connection's transaction.
     pub(super) lock_waiters: AtomicUsize,
     /// The guard from [`Store::attach_table`]. It is held until the table is closed and has no
@@ -124,6 +126,7 @@ impl StoreTable {
             work: Mutex::default(),
             refresher: Refresher::default(),
             backoffs: Arc::default(),
+            baselines: Baselines::default(),
             lock_waiters: AtomicUsize::new(0),
             attachment: Mutex::new(attachment),
             handles: AtomicUsize::new(1),

@@ -96,6 +96,8 @@ struct State {
     next: HashMap<Operation, VecDeque<Fault>>,
     /// The fault for all later calls.
     every: HashMap<Operation, Fault>,
+    /// The gates for the replies to evictions, by key.
+    evictions: HashMap<Vec<u8>, Arc<Gate>>,
 }
 
 impl Flaky {
@@ -173,6 +175,7 @@ impl Flaky {
         let mut state = self.state();
         state.next.clear();
         state.every.clear();
+        state.evictions.clear();
     }
 
     /// Delays the next call until the returned gate opens.
@@ -186,6 +189,14 @@ impl Flaky {
     pub fn hold_next_reply(&self, operation: Operation) -> Arc<Gate> {
         let gate = Arc::new(Gate::default());
         self.next(operation, Fault::DelayReply(Arc::clone(&gate)));
+        gate
+    }
+
+    /// Delays the replies to all evictions of one key until the returned gate opens. No other fault
+    /// applies to those calls.
+    pub fn hold_eviction_replies(&self, key: &str) -> Arc<Gate> {
+        let gate = Arc::new(Gate::default());
+        self.state().evictions.insert(key.into(), Arc::clone(&gate));
         gate
     }
 
@@ -437,6 +448,11 @@ impl Store for Flaky {
     }
 
     fn evict(&self, key: &RecordKey, at: Instant) -> Result<bool, Error> {
+        let gate = self.state().evictions.get(key.key()).cloned();
+        if let Some(gate) = gate {
+            let reply = self.store.evict(key, at);
+            return if gate.pass(at) { reply } else { Err(Error::store("injected timeout")) };
+        }
         self.call(Operation::Evict, at, |store| store.evict(key, at))
     }
 

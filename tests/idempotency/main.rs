@@ -21,6 +21,7 @@ mod flaky;
 mod forget;
 #[cfg(unix)]
 mod fork;
+mod invalidation;
 mod leases;
 mod limits;
 mod logs;

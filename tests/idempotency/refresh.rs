@@ -163,12 +163,14 @@ fn promoted_follower_leads_with_its_own_options() {
 }
 
 #[test]
-fn response_that_the_store_cannot_hold_leaves_the_stale_one() {
+fn response_that_the_store_cannot_hold_removes_the_stale_one() {
     let one = Process::new(&MemoryStore::bounded(8192), always_stale);
     one.run("k", || response(1)).unwrap();
     let outcome = one.run("k", || Response::new(200, &[0; 16_384])).unwrap();
     assert_eq!(outcome.role, Role::NotKept);
-    assert_eq!(one.begin("k").lead().stale(), Some(response(1)));
+    assert_eq!(kind(one.begin("k")), ErrorKind::NotKept);
+    one.forget("k").unwrap();
+    assert_eq!(one.begin("k").lead().stale(), None);
 }
 
 #[test]
@@ -199,27 +201,6 @@ fn completion_that_is_retried_after_its_ttl_supersedes_the_stale_copy() {
         wait_until("the retry", || one.stats().in_flight == 0);
         assert_eq!(one.begin("k").lead().stale(), expected);
     }
-}
-
-#[test]
-fn oversized_refresh_does_not_restore_a_forgotten_copy() {
-    let store = MemoryStore::bounded(8192);
-    let [one, two] =
-        [(); 2].map(|()| Process::new(&store, |it| always_stale(it).store_timeout(MAX_WAIT)));
-    one.run("k", || response(1)).unwrap();
-    thread::scope(|scope| {
-        // The refresh begins after `forget` has deleted the record, and before it deletes the copy.
-        let gate = two.flaky.hold_next_reply(Operation::Forget);
-        let forget = scope.spawn(|| two.forget("k"));
-        gate.wait_arrived(1);
-        let outcome = one.run("k", || {
-            gate.open();
-            assert!(forget.join().unwrap().unwrap());
-            Response::new(200, &[0; 16_384])
-        });
-        assert_eq!(outcome.unwrap().role, Role::NotKept);
-    });
-    assert_eq!(one.begin("k").lead().stale(), None);
 }
 
 #[test]

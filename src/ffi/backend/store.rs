@@ -68,6 +68,7 @@ impl StoreBackend {
             renewal,
             refresh: request.refresh,
             replaces: false,
+            guarded: None,
             recover: request.recover,
             at_most_once,
             hook: None,

@@ -10,8 +10,12 @@ use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::store::many::read_all;
 use crate::store::{Claim, Claimed, Completion, Held, RecordKey, Response, Store, Token};
 
-/// The lease of the claims in this file. Each of these claims is settled within a few calls.
-const CLAIM_LEASE: Duration = Duration::from_secs(60);
+/// The lease of a claim on a copy, which is settled within a few calls. No caller waits for a copy.
+const COPY_LEASE: Duration = Duration::from_secs(60);
+
+/// The lease of a probe. If the key has become vacant, the store grants the probe a lead, and the
+/// reply may be lost. That lead must expire immediately, because all callers would wait for it.
+const PROBE_LEASE: Duration = Duration::from_millis(1);
 
 /// Returns the deadline of a store call that starts now.
 type Deadline<'a> = &'a dyn Fn() -> Instant;
@@ -20,7 +24,7 @@ type Deadline<'a> = &'a dyn Fn() -> Instant;
 #[derive(Clone)]
 pub(crate) struct Outdated {
     pub response: Response,
-    expires_at: Timestamp,
+    pub expires_at: Timestamp,
 }
 
 /// The store's claim on a key whose response is being refreshed.
@@ -42,34 +46,26 @@ pub(crate) struct CopyWrite<'a> {
     key: RecordKey,
     response: &'a Response,
     ttl: Duration,
-    /// The copy that is restored if the store can't hold the new one.
-    previous: Option<Outdated>,
 }
 
 impl<'a> CopyWrite<'a> {
-    pub(super) fn new(
-        lead: RefreshClaim<'a>,
-        response: &'a Response,
-        ttl: Duration,
-        previous: Option<Outdated>,
-    ) -> Self {
-        Self { lead, key: AuxRecord::StaleCopy.key_of(lead.key), response, ttl, previous }
+    pub(super) fn new(lead: RefreshClaim<'a>, response: &'a Response, ttl: Duration) -> Self {
+        Self { lead, key: AuxRecord::StaleCopy.key_of(lead.key), response, ttl }
     }
 
     fn claim(&self) -> Result<Claim<'a>, Error> {
-        Ok(internal_claim(Token::draw()?, self.lead.fingerprint, Some(CLAIM_LEASE)))
+        Ok(internal_claim(Token::draw()?, self.lead.fingerprint, Some(COPY_LEASE)))
+    }
+
+    /// Returns a claim on the lead's own key that leaves no record behind.
+    fn probe(&self) -> Result<Claim<'a>, Error> {
+        Ok(Claim { lease: Some(PROBE_LEASE), keep: Some(Duration::ZERO), ..self.claim()? })
     }
 
     fn complete(&self, store: &dyn Store, held: Held, deadline: Instant) -> Result<(), Error> {
         let result = store.complete(&self.key, held, self.response, self.ttl, deadline).map(drop);
         if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::TooLarge) {
-            match &self.previous {
-                Some(Outdated { response, expires_at }) => {
-                    let left = clock::left_until(*expires_at);
-                    let _ = store.complete(&self.key, held, response, left, deadline)?;
-                }
-                None => store.withdraw(&self.key, held.token, deadline)?,
-            }
+            store.withdraw(&self.key, held.token, deadline)?;
         }
         result
     }
@@ -94,7 +90,8 @@ pub(crate) fn read(
     copies.collect()
 }
 
-/// Replaces copies. After an error, the call can safely be repeated for any of the writes.
+/// Replaces copies. After an error, the call can safely be repeated for any of the writes. The old
+/// copy is deleted first, so a key has no copy if the store rejects the new one.
 ///
 /// The caller must renew each lead immediately before this call. A successful renewal shows that
 /// the store will accept the lead's completion, even if the lease and the record had expired. The
@@ -144,7 +141,7 @@ fn retain_current<'w, 'a>(
     granted: Vec<(&'w CopyWrite<'a>, Held)>,
     deadline: Deadline<'_>,
 ) -> Result<Vec<(&'w CopyWrite<'a>, Held)>, Error> {
-    let probes = granted.iter().map(|(write, _)| Ok((write.lead.key, write.claim()?)));
+    let probes = granted.iter().map(|(write, _)| Ok((write.lead.key, write.probe()?)));
     let probes = probes.collect::<Result<Vec<_>, Error>>()?;
     let results = claim_all(store, &probes, deadline)?;
     let mut current = Vec::new();

@@ -143,6 +143,9 @@ impl ClaimAttempt {
         hook: Option<Arc<dyn LeadHook>>,
     ) -> Transition {
         let Self { shared, request, .. } = self;
+        if let Some(guarded) = &request.guarded {
+            shared.save_baseline(permit.group, guarded);
+        }
         let has_hook = hook.is_some();
         let mut lead = request.to_lead(&shared.config, &permit, grant, (sequence, sent), hook);
         lead.tracked_target.clone_from(&self.tracked_target);

@@ -1,4 +1,13 @@
-//! Deletes a key's record, and the leads that this process holds for it.
+//! `forget` and `evict`: delete a key's record with its auxiliary records, and end the leads that
+//! this process holds for them.
+//!
+//! Both calls change each record once, so they leave alone any lead that the store grants after
+//! that change. The order of the changes matters:
+//!
+//! 1. The guard is deleted first, so that no replacement is stored afterwards (see `replace.rs`).
+//! 2. The key's own record is forgotten or deleted.
+//! 3. The stale copy is deleted last, so that no earlier leader writes it again (see
+//!    `stale/copies.rs`).
 
 use std::time::Duration;
 
@@ -13,7 +22,29 @@ impl LeadDriver {
     /// Invalidates a key's response for all callers that begin after this returns, in any process.
     pub(in crate::idempotency) fn forget(&self, key: &RecordKey) -> Result<bool, Error> {
         self.check_fork()?;
-        self.revoke_guard(key)?;
+        let mut invalidation = Invalidation::new(self);
+        invalidation.apply(&AuxRecord::Guard.key_of(key), Self::evict_record);
+        let had_response = invalidation.apply(key, Self::forget_record);
+        let had_copy = invalidation.apply(&AuxRecord::StaleCopy.key_of(key), Self::evict_record);
+        invalidation.finish(had_response || had_copy)
+    }
+
+    /// Deletes a record in any state, with its auxiliary records.
+    pub(in crate::idempotency) fn evict(&self, key: &RecordKey) -> Result<bool, Error> {
+        self.check_fork()?;
+        let mut invalidation = Invalidation::new(self);
+        // The operator note and the failure message are deleted first, because the next leader
+        // might write new ones as soon as the record is gone.
+        self.notes.evict(key, Timing::Now);
+        invalidation.apply(&AuxRecord::Failure.key_of(key), Self::evict_record);
+        invalidation.apply(&AuxRecord::Guard.key_of(key), Self::evict_record);
+        let existed = invalidation.apply(key, Self::evict_record);
+        invalidation.apply(&AuxRecord::StaleCopy.key_of(key), Self::evict_record);
+        invalidation.finish(existed)
+    }
+
+    /// Forgets one record without its auxiliary records, and returns whether it had a response.
+    pub(in crate::idempotency) fn forget_record(&self, key: &RecordKey) -> Result<bool, Error> {
         let was_unrecorded = match self.registry.unrecorded(key) {
             // The leader has completed, but the store still shows the lead as in progress. The
             // record is released with the lead's token instead of being evicted, because another
@@ -40,52 +71,59 @@ impl LeadDriver {
             }
         }
         self.groups.record_forget(key);
-        let had_copy = self.evict_copy(key)?;
-        Ok(was_stored || was_unrecorded || had_copy)
+        Ok(was_stored || was_unrecorded)
     }
 
-    /// Deletes a record in any state, with its auxiliary records.
-    pub(in crate::idempotency) fn evict(&self, key: &RecordKey) -> Result<bool, Error> {
-        self.check_fork()?;
-        // The operator note is deleted first, because the next leader might write a new note as
-        // soon as the record is gone.
-        self.notes.evict(key, Timing::Now);
-        self.revoke_guard(key)?;
-        let existed = self.evict_record(key)?;
-        self.store.evict(&AuxRecord::Failure.key_of(key), self.deadline())?;
-        self.evict_copy(key)?;
-        Ok(existed)
-    }
-
-    /// Stops a replacement that is being computed. This must happen before the key's own record is
-    /// changed; see `replace.rs`.
-    fn revoke_guard(&self, key: &RecordKey) -> Result<(), Error> {
-        self.evict_record(&AuxRecord::Guard.key_of(key)).map(drop)
-    }
-
-    fn evict_record(&self, key: &RecordKey) -> Result<bool, Error> {
+    /// Deletes one record without its auxiliary records, and returns whether it existed.
+    pub(in crate::idempotency) fn evict_record(&self, key: &RecordKey) -> Result<bool, Error> {
+        // The leads are listed before the deletion, because the store can grant a new lead while
+        // its reply is in transit. An older lead that isn't registered yet gets `Stale` from the
+        // store.
+        let earlier_leads = self.registry.ids(|lead| *lead.key == *key);
         let existed = self.store.evict(key, self.deadline())?;
-        for id in self.registry.ids(|lead| *lead.key == *key) {
+        for id in earlier_leads {
             self.apply(id, Event::Remove);
         }
         Ok(existed)
     }
+}
 
-    /// Deletes the stale copy of a key whose record was just forgotten or evicted, and returns
-    /// whether there was one.
-    ///
-    /// A new leader may have claimed the key and read the copy after the record was changed, but
-    /// before the copy was deleted. That leader would restore the copy if its new response were too
-    /// large for the store. The new lead is therefore forgotten too, and the copy is deleted again
-    /// in case it has already been restored.
-    fn evict_copy(&self, key: &RecordKey) -> Result<bool, Error> {
-        let copy = AuxRecord::StaleCopy.key_of(key);
-        let had_copy = self.store.evict(&copy, self.deadline())?;
-        if had_copy {
-            self.store.forget(key, self.deadline())?;
-            self.groups.record_forget(key);
-            self.store.evict(&copy, self.deadline())?;
+/// The store calls of one `forget` or `evict`.
+///
+/// A sharded store may hold the records of one key on several servers. A failed server must not
+/// keep an outdated response alive on another one, so the remaining calls are still made. Only the
+/// calls to the failed server are skipped, because each of them would wait for its own timeout.
+struct Invalidation<'a> {
+    driver: &'a LeadDriver,
+    failures: Vec<(u64, Error)>,
+}
+
+impl<'a> Invalidation<'a> {
+    fn new(driver: &'a LeadDriver) -> Self {
+        Self { driver, failures: Vec::new() }
+    }
+
+    /// Changes one record. Returns the result of `change`, or `false` if its server has failed.
+    fn apply(
+        &mut self,
+        key: &RecordKey,
+        change: fn(&LeadDriver, &RecordKey) -> Result<bool, Error>,
+    ) -> bool {
+        let server = self.driver.store.server_of(key);
+        if self.failures.iter().any(|(failed_server, _)| *failed_server == server) {
+            return false;
         }
-        Ok(had_copy)
+        change(self.driver, key).unwrap_or_else(|error| {
+            self.failures.push((server, error));
+            false
+        })
+    }
+
+    /// Returns the first error, or `result` if all calls have succeeded.
+    fn finish(self, result: bool) -> Result<bool, Error> {
+        match self.failures.into_iter().next() {
+            Some((_, error)) => Err(error),
+            None => Ok(result),
+        }
     }
 }
