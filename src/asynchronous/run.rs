@@ -2,6 +2,7 @@
 //! future is then shared with all callers of the key in this process, and any of them can poll it
 //! (see `table/work.rs`).
 
+use std::any::TypeId;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::future::poll_fn;
@@ -12,11 +13,11 @@ use std::time::Duration;
 use super::store::{TableHandle, begin};
 use super::{StoreBegin, StoreLead};
 use crate::error::{Error, RunError};
-use crate::idempotency::internal::{ClaimRequest, WorkOfKey};
+use crate::idempotency::internal::{ClaimRequest, WorkOfKey, to_run_error};
 use crate::idempotency::{IdempotencyTable, Request};
 use crate::platform::clock::FOREVER;
 use crate::store::Response;
-use crate::table::internal::{Refresh, Runtime, Share, SharedWork};
+use crate::table::internal::{Refresh, Runtime, Share};
 use crate::table::{Outcome, Role};
 
 impl IdempotencyTable {
@@ -108,21 +109,17 @@ impl Request<'_, '_> {
             // Without a runtime, this caller refreshes a stale response itself, so the limit on
             // background refreshes does not apply.
             let refresh = Runtime::current().map_or(Refresh::BackOff, |_| refresher.policy());
-            let request = ClaimRequest { refresh, ..request? };
+            let error_type = Some(TypeId::of::<E>());
+            let request = ClaimRequest { refresh, error_type, ..request? };
             let (key_work, timeout) =
                 (WorkOfKey::new(Arc::clone(shared), &request)?, request.timeout);
             let share = Share::new(key_work.work(), timeout)?;
             let mut wait = pin!(begin(shared, request));
-            let begun = match poll_fn(|cx| share.follow(wait.as_mut(), cx)).await {
-                Ok(begun) => begun?,
-                Err((error, begun)) => {
-                    if let Some(Ok(StoreBegin::Lead(unused))) = begun {
-                        unused.release_unused();
-                    }
-                    return Err(RunError::Work(error));
-                }
-            };
-            let (value, role) = match begun {
+            let begun = poll_fn(|cx| {
+                share.poll_work(cx);
+                wait.as_mut().poll(cx)
+            });
+            let (value, role) = match begun.await.map_err(to_run_error)? {
                 StoreBegin::Lead(lead) => {
                     if let Some(old) = lead.stale()
                         && let Some(runtime) = Runtime::current()
@@ -133,7 +130,7 @@ impl Request<'_, '_> {
                             lead.release_unused();
                         } else {
                             let share = Share::new(key_work.work(), Duration::ZERO)?;
-                            let refresh = run_work(lead, key_work.work(), work);
+                            let refresh = run_work(lead, work);
                             refresher.spawn_task(&runtime, share, refresh, key_work);
                         }
                         return Ok(Outcome { value: old, role: Role::Replayed });
@@ -148,10 +145,13 @@ impl Request<'_, '_> {
                         as_leader = Share::new(key_work.work(), FOREVER)?;
                         &as_leader
                     };
-                    share.lead(run_work(lead, Arc::clone(share.work()), work)).await?
+                    share.lead(run_work(lead, work)).await?
                 }
                 StoreBegin::Shared(response) => (response, Role::Shared),
-                StoreBegin::Replayed(response) => (response, Role::Replayed),
+                StoreBegin::Replayed(response) => {
+                    share.work().assist().await;
+                    (response, Role::Replayed)
+                }
                 StoreBegin::Bypass => {
                     // A bypassed caller no longer waits for the shared work.
                     drop(share);
@@ -166,24 +166,16 @@ impl Request<'_, '_> {
 /// Awaits the work, and settles the lead with its result.
 async fn run_work<E: Display + Send + Sync + 'static>(
     lead: StoreLead,
-    callers: Arc<SharedWork>,
     work: impl Future<Output = Result<Response, E>>,
 ) -> Result<(Response, Role), RunError<E>> {
     match work.await {
         Ok(response) => Ok((response.clone(), lead.publish(response).await)),
         Err(error) => {
-            let (text, error) = (format!("{error:#}"), Arc::new(error));
-            // The error is shared with the local followers, except in two cases. If another leader
-            // has taken over, `set_failure` fails, and the followers wait for the new leader. The
-            // error of a refresh isn't shared either, because the other callers may be about to
-            // receive the stale response.
-            if lead.with_lead(|lead| lead.set_failure(&text)).is_ok() && lead.stale().is_none() {
-                callers.fail(&error);
-            }
-            // If the store is unavailable, the table keeps trying to abandon the lead in the
-            // background.
-            let _ = lead.abandon().await;
-            Err(RunError::Work(error))
+            let message = format!("{error:#}");
+            let _ = lead.with_lead(|lead| lead.set_failure(&message));
+            let error = Arc::new(error);
+            let old = lead.settle(move |lead| lead.fail(error)).await?;
+            Ok((old, Role::Replayed))
         }
     }
 }

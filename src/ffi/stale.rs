@@ -94,6 +94,9 @@ pub unsafe extern "C" fn onceflight_replace(
             ));
         }
         table.check_fork()?;
+        if let Some(memory) = table.memory() {
+            memory.table.check_weight(request.key.len() + data.len())?;
+        }
         let guard = (guard != 0).then_some(guard);
         table.backend().replace(&request, guard, Response::new(status, data))?;
         Ok(ONCEFLIGHT_OK)

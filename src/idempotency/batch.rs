@@ -147,6 +147,10 @@ impl Batch for StoreBatch<'_> {
     fn abandon(&mut self) {
         self.shared.driver.drop_leads(self.leads.drain().map(|(_, id)| id));
     }
+
+    fn fallback(&self, index: usize) -> Option<Response> {
+        self.shared.driver.fallback(*self.leads.get(&index)?)
+    }
 }
 
 impl Drop for StoreBatch<'_> {

@@ -21,6 +21,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::forgets::{ForgetLog, TrackedKey};
 use super::leases::GrantedLead;
 use super::listener::Subscription;
+use super::request::ClaimRequest;
+use super::work_error;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::Timestamp;
 use crate::store::{RecordId, RecordKey, Response, Token};
@@ -70,6 +72,7 @@ pub(crate) enum GroupOutcome {
     Shared(Response),
     /// A response that was already stored.
     Replayed(Response),
+    /// An error of the table, or of the leader's work (see `work_error.rs`).
     Failed(Error),
 }
 
@@ -190,8 +193,14 @@ impl Shard {
 }
 
 impl GroupOutcome {
-    pub fn is_unknown(&self) -> bool {
-        matches!(self, Self::Failed(error) if error.kind() == ErrorKind::Unknown)
+    /// Returns whether the caller with this request can use the outcome. A caller that may recover
+    /// rejects `Unknown`, and the error of a leader's work needs a caller that expects its type.
+    pub fn suits(&self, request: &ClaimRequest) -> bool {
+        let Self::Failed(error) = self else { return true };
+        match work_error::type_of(error) {
+            Some(error_type) => request.error_type == Some(error_type),
+            None => !(request.recover && error.kind() == ErrorKind::Unknown),
+        }
     }
 
     /// Returns the result for one caller.

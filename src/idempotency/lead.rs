@@ -7,7 +7,8 @@ use std::time::Duration;
 use super::blocking::spawn_blocking;
 use super::leases::GrantedLead;
 use super::table::StoreTable;
-use crate::error::{Error, ErrorKind};
+use super::work_error;
+use crate::error::{Error, ErrorKind, RunError};
 use crate::store::Response;
 use crate::table::internal::Settle;
 
@@ -97,8 +98,8 @@ impl<'t> Lead<'t> {
         self.shared.driver.followers(self.granted.id)
     }
 
-    /// Returns the [outdated](super::Builder::stale_for) response that this lead refreshes. The
-    /// leader can respond with it immediately, and work afterwards.
+    /// Returns the [outdated](super::Builder::stale_for) response that this lead refreshes, unless
+    /// it has expired since. The leader can respond with it immediately, and work afterwards.
     pub fn stale(&self) -> Option<Response> {
         self.shared.driver.outdated_response(self.granted.id)
     }
@@ -236,6 +237,25 @@ impl<'t> Lead<'t> {
     /// policy.
     pub fn abandon_with(self, response: Response) -> Result<(), Error> {
         self.settle(Settle::AbandonWith(response))
+    }
+
+    /// Abandons after the work has failed, and gives its error to the callers that wait in this
+    /// process and expect an `E`. Returns the leader's own result, which is the outdated response
+    /// if that hides the failure.
+    pub(crate) fn fail<E: Send + Sync + 'static>(
+        self,
+        error: Arc<E>,
+    ) -> Result<Response, RunError<E>> {
+        let driver = &self.shared.driver;
+        let lead = driver.live(self.granted.id);
+        if driver.fail(self.granted.id, work_error::wrap(&error)).is_ok() {
+            self.disarm();
+        } else {
+            // If the store is unavailable, dropping the handle makes the table retry the release.
+            drop(self);
+        }
+        // The outdated response is checked last, because it may expire during the store calls.
+        lead.and_then(|lead| lead.fallback()).ok_or(RunError::Work(error))
     }
 
     /// Declines to share the response. Callers that wait in this process do their own work.

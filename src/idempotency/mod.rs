@@ -8,6 +8,7 @@
 // | `table.rs` | owns the parts below, and closes them in order |
 // | `claim/` | takes one caller from its request to its outcome |
 // | `group.rs` | coalesces the local callers of a key, so that only one of them queries the store |
+// | `work_error.rs` | carries the error of `try_run` as the outcome of a group |
 // | `forgets.rs` | the last `forget` of each key that has a local caller or lead |
 // | `leases/` | the leads of this process: state machine, registry, driver, heartbeat, housekeeper |
 // | `listener.rs` | notifications about records that other processes settle |
@@ -38,6 +39,7 @@ mod stale;
 mod table;
 mod transaction;
 mod try_run;
+mod work_error;
 
 use std::fmt;
 use std::sync::Arc;
@@ -66,6 +68,7 @@ pub(crate) mod internal {
     pub(crate) use super::request::{Begun, ClaimRequest, publish, retention};
     pub(crate) use super::shared_work::WorkOfKey;
     pub(crate) use super::table::StoreTable;
+    pub(crate) use super::work_error::to_run_error;
 }
 
 /// A [`DedupTable`](crate::DedupTable) for all processes that share a store. For each key one

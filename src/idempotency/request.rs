@@ -1,6 +1,7 @@
 //! The entry points of a table: the public [`Request`] builder, and the validated [`ClaimRequest`]
 //! that it produces.
 
+use std::any::TypeId;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -282,6 +283,7 @@ impl<'t, 'r> Request<'t, 'r> {
             refresh: self.refresh,
             replaces: false,
             guarded: None,
+            error_type: None,
             recover: self.recover,
             at_most_once: self.at_most_once,
             hook: self.hook.and_then(|factory| factory.create(self.shared, self.at_most_once)),
@@ -350,6 +352,8 @@ pub(crate) struct ClaimRequest {
     pub replaces: bool,
     /// The key whose guard this request claims. See `replace.rs`.
     pub guarded: Option<Arc<RecordKey>>,
+    /// The type of a leader's error that this caller accepts as its outcome. See `work_error.rs`.
+    pub error_type: Option<TypeId>,
     pub recover: bool,
     pub at_most_once: bool,
     pub hook: Option<Box<dyn Hook>>,

@@ -1,7 +1,7 @@
 //! Lets the callers of `run_async` find the shared work for their key.
 //!
-//! An in-memory table keeps that work in the key's flight. Over a store, a caller joins the flight
-//! only later, on a worker thread, and by then work that fails immediately would already be gone. A
+//! An in-memory table keeps that work in the key's flight. Over a store, a caller may join the
+//! flight only later, on a worker thread, but it must keep the work alive from its first poll. A
 //! store-backed table therefore keeps the work in a separate map.
 
 use std::sync::Arc;

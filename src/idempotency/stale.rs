@@ -31,10 +31,14 @@ use crate::table::internal::{Refresh, Staleness, log_failed_renewal};
 /// record is on a healthy one.
 const MAX_COPY_RETRIES: u32 = 3;
 
+/// The status of a response that describes an exception. The Python package completes with such a
+/// response and a TTL of zero, so that followers in other processes get the exception too.
+const FAILURE_STATUS: i32 = i32::from_be_bytes(*b"fail");
+
 /// The state of a request that accepts outdated responses. If the request leads, its lead shares
 /// this state.
 ///
-/// If a lead has found an outdated response and hasn't replaced it, dropping this state counts as a
+/// If a lead has found an outdated response and hasn't succeeded, dropping this state counts as a
 /// failed refresh.
 pub(crate) struct Renewal {
     staleness: Staleness,
@@ -59,8 +63,19 @@ impl Renewal {
         }
     }
 
-    pub fn outdated(&self) -> Option<Response> {
-        self.outdated.lock().as_ref().map(|it| it.response.clone())
+    /// Returns the response that the lead refreshes, unless that response has expired meanwhile.
+    pub fn unexpired_response(&self) -> Option<Response> {
+        let outdated = self.outdated.lock();
+        let outdated = outdated.as_ref().filter(|outdated| !clock::passed(outdated.expires_at))?;
+        Some(outdated.response.clone())
+    }
+
+    pub fn hides_failure(&self) -> bool {
+        self.staleness.hides_failure()
+    }
+
+    fn has_outdated(&self) -> bool {
+        self.outdated.lock().is_some()
     }
 
     pub(super) fn set_outdated(&self, outdated: Option<Outdated>) {
@@ -82,11 +97,32 @@ impl Renewal {
         self.reset_backoff();
     }
 
-    /// Returns the TTL of the key's own record, for a response whose requested TTL is `ttl`.
-    pub(super) fn record_ttl(&self, response: &Response, ttl: Duration) -> Duration {
+    /// Handles a response that the store has accepted. A response with a TTL of zero leaves the
+    /// outdated one in place, but its refresh has succeeded and causes no backoff.
+    pub(super) fn after_complete(&self, response: &Response) {
+        let has_succeeded = response.is_kept() && response.status() != FAILURE_STATUS;
+        if has_succeeded && !self.is_done.load(Ordering::Relaxed) {
+            self.mark_done();
+            if self.has_outdated() {
+                log_failed_renewal();
+            }
+        }
+    }
+
+    /// Returns the TTL of the key's own record, for a response whose remaining TTL is `ttl`.
+    pub(super) fn record_ttl(
+        &self,
+        lead: RefreshClaim<'_>,
+        response: &Response,
+        ttl: Duration,
+    ) -> Duration {
         if response.is_kept() {
-            duration(self.staleness.lifetime(clock::span(ttl)).0)
-        } else if self.outdated().is_some() {
+            let staleness = match lead.own_ttl {
+                Some(own_ttl) => self.staleness.for_own_ttl(clock::span(own_ttl)),
+                None => self.staleness,
+            };
+            duration(staleness.lifetime(clock::span(ttl)).0)
+        } else if self.has_outdated() {
             // A record without a body must not hide the outdated response.
             Duration::ZERO
         } else {
@@ -129,7 +165,7 @@ impl Renewal {
                 Err(error) => self.on_copy_error(error)?,
             }
         }
-        Ok(self.record_ttl(response, ttl))
+        Ok(self.record_ttl(lead, response, ttl))
     }
 
     /// Handles a failed write of the copy. Returns the error if the lead's completion must fail
@@ -157,7 +193,7 @@ impl Renewal {
 
 impl Drop for Renewal {
     fn drop(&mut self) {
-        if !self.is_done.load(Ordering::Relaxed) && self.outdated().is_some() {
+        if !self.is_done.load(Ordering::Relaxed) && self.has_outdated() {
             self.backoffs.record_failure(self.record);
             log_failed_renewal();
         }

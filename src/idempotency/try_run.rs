@@ -1,15 +1,14 @@
 //! `try_run` over a store, and the cache operations that only in-memory tables support.
 
+use std::any::TypeId;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::time::Duration;
 
-use super::request::publish;
-use super::shared_work::WorkOfKey;
+use super::request::{ClaimRequest, publish};
+use super::work_error::to_run_error;
 use super::{Begin, IdempotencyTable, Request};
 use crate::error::{Error, ErrorKind, RunError};
 use crate::store::Response;
-use crate::table::internal::Share;
 use crate::table::{Outcome, Role};
 
 impl IdempotencyTable {
@@ -18,8 +17,9 @@ impl IdempotencyTable {
     /// If `work` returns an error, the error is shared with the callers of `try_run` and
     /// [`try_run_async`](Self::try_run_async) that were waiting in this process. They receive it in
     /// an [`Arc`], so `E` need not be `Clone`. The error is never cached, and a
-    /// [stale](super::Builder::stale_for) response stays in place. If a refresh fails, only the
-    /// caller that ran the refresh gets the error.
+    /// [stale](super::Builder::stale_for) response stays in place. With
+    /// [`renew_before`](super::Builder::renew_before) and no `stale_for`, the caller receives the
+    /// old response instead of the error, as long as that response is valid.
     ///
     /// The key is abandoned, and the error's text becomes its [`last_failure`](Self::last_failure).
     /// Any other caller then runs the work again or, with
@@ -83,34 +83,14 @@ impl Request<'_, '_> {
         work: impl FnOnce() -> Result<Response, E>,
     ) -> Result<Outcome<Response>, RunError<E>> {
         let request = self.for_run();
-        let (shared, claim_request) = (request.shared(), request.claim_request()?);
-        // The caller registers before it begins, so that it cannot miss an error. The caller never
-        // polls asynchronous work, so it can't be part of a deadlock between tasks. The zero
-        // timeout excludes it from that deadlock detection.
-        let of_key = WorkOfKey::new(Arc::clone(shared), &claim_request)?;
-        let share = Share::new(of_key.work(), Duration::ZERO)?;
-        let begun = request.begin_as(claim_request);
-        if let Some(error) = share.take_failure() {
-            if let Ok(Begin::Lead(unused)) = begun {
-                shared.driver.release_unused(unused.into_granted().id);
-            }
-            return Err(RunError::Work(error));
-        }
-        let (value, role) = match begun? {
+        let error_type = Some(TypeId::of::<E>());
+        let claim_request = ClaimRequest { error_type, ..request.claim_request()? };
+        let (value, role) = match request.begin_as(claim_request).map_err(to_run_error)? {
             Begin::Lead(lead) => match work() {
                 Ok(response) => (response.clone(), publish(lead, response)),
                 Err(error) => {
-                    let (text, error) = (format!("{error:#}"), Arc::new(error));
-                    // If another caller has taken over, `set_failure` fails, so the error isn't
-                    // shared and the followers wait for the new leader. The error of a refresh
-                    // isn't shared, because the other callers may be about to receive the stale
-                    // response.
-                    if lead.set_failure(&text).is_ok() && lead.stale().is_none() {
-                        share.work().fail(&error);
-                    }
-                    // If the store is unavailable, the table retries in the background.
-                    let _ = lead.abandon();
-                    return Err(RunError::Work(error));
+                    let _ = lead.set_failure(&format!("{error:#}"));
+                    (lead.fail(Arc::new(error))?, Role::Replayed)
                 }
             },
             Begin::Shared(response) => (response, Role::Shared),

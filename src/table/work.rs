@@ -7,7 +7,7 @@
 //!
 //! The flight's state machine is unaware of the sharing, and sees a single leader.
 //!
-//! Lock order: every lock here is a leaf. Futures, wakers and errors run user code, so they are
+//! Lock order: every lock here is a leaf. Futures and wakers run user code, so they are
 //! used and dropped with no lock held.
 
 use std::any::Any;
@@ -44,21 +44,9 @@ struct State {
 #[derive(Default)]
 struct Caller {
     waker: Option<Waker>,
-    failure: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl SharedWork {
-    /// Gives the work's error to the current callers of a store-backed table. Call this method
-    /// before settling the lead, because otherwise one of those callers would become the leader and
-    /// repeat the work. An in-memory table does not need this method, because its flight delivers
-    /// the error.
-    pub fn fail<E: Send + Sync + 'static>(&self, error: &Arc<E>) {
-        let give = |caller: &mut Caller| caller.failure.replace(Arc::clone(error) as _);
-        let earlier: Vec<_> = self.0.lock().callers.values_mut().filter_map(give).collect();
-        self.wake_all();
-        drop(earlier);
-    }
-
     pub(super) fn wake_all(&self) {
         let take = |caller: &mut Caller| caller.waker.take();
         let wakers: Vec<_> = self.0.lock().callers.values_mut().filter_map(take).collect();
@@ -90,10 +78,6 @@ pub(crate) struct Share {
     /// address of that enclosing work.
     within: Option<usize>,
 }
-
-/// The result of a caller's wait. If the work failed, the result is the error. If the wait finished
-/// at the same time, the error comes with the wait's output, which may be a lead.
-type Followed<T, E> = Result<T, (Arc<E>, Option<T>)>;
 
 impl Share {
     /// Registers a caller that will wait for at most `timeout`.
@@ -180,23 +164,6 @@ impl Share {
         }
     }
 
-    /// Polls the work, and then polls `wait`, the future with which this caller awaits the leader.
-    pub fn follow<E: Send + Sync + 'static, F: Future>(
-        &self,
-        wait: Pin<&mut F>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Followed<F::Output, E>> {
-        self.poll_work(cx);
-        if let Some(error) = self.take_failure() {
-            return Poll::Ready(Err((error, None)));
-        }
-        // Between the check and the poll, the work may fail on another thread and settle its lead.
-        wait.poll(cx).map(|ended| match self.take_failure() {
-            Some(error) => Err((error, Some(ended))),
-            None => Ok(ended),
-        })
-    }
-
     /// Registers this caller's waker with the work, and returns the current task.
     fn watch(&self, cx: &Context<'_>) -> Option<Arc<Task>> {
         let waker = cx.waker().clone();
@@ -206,13 +173,6 @@ impl Share {
         drop(state);
         drop(earlier);
         task
-    }
-
-    /// Takes the work's error if it is an `E`. A caller that expects another type keeps waiting,
-    /// and may lead.
-    pub fn take_failure<E: Send + Sync + 'static>(&self) -> Option<Arc<E>> {
-        let failure = self.work.0.lock().callers.get_mut(&self.number)?.failure.take();
-        failure?.downcast().ok()
     }
 }
 
@@ -348,23 +308,4 @@ fn creates_cycle(wait: Wait) -> bool {
     }
     waits.insert(wait);
     false
-}
-
-#[cfg(all(test, not(onceflight_shuttle)))]
-mod tests {
-    use std::pin::pin;
-
-    use super::*;
-
-    /// A follower that missed the error would accept the lead and repeat the failed work.
-    #[test]
-    fn follower_sees_an_error_that_arrives_while_its_wait_is_polled() {
-        let share = Share::new(Arc::default(), FOREVER).unwrap();
-        let wait = pin!(poll_fn(|_| {
-            share.work().fail(&Arc::new(503_u16));
-            Poll::Ready("lead")
-        }));
-        let followed = share.follow(wait, &mut Context::from_waker(Waker::noop()));
-        assert_eq!(followed, Poll::Ready(Err((Arc::new(503_u16), Some("lead")))));
-    }
 }

@@ -17,6 +17,11 @@ fn always_stale(table: Builder) -> Builder {
     table.ttl(LONG).renew_before(LONG)
 }
 
+/// Like [`always_stale`], but a caller whose refresh fails gets the error.
+fn always_stale_with_errors(table: Builder) -> Builder {
+    always_stale(table).stale_for(LONG)
+}
+
 fn old() -> Outcome<Response> {
     Outcome { value: response(1), role: Role::Replayed }
 }
@@ -26,7 +31,7 @@ fn oversized() -> Response {
 }
 
 fn with_stale_keys(count: usize) -> (Process, Vec<String>) {
-    let [one] = processes(|table| always_stale(table).max_response_len(16));
+    let [one] = processes(|table| always_stale_with_errors(table).max_response_len(16));
     let keys: Vec<_> = (0..count).map(|number| number.to_string()).collect();
     one.run_many(&keys, |missing| vec![response(1); missing.len()]);
     (one, keys)
@@ -57,6 +62,76 @@ fn every_form_of_run_backs_off_after_three_failures_but_begin_does_not() {
         refresh.complete(response(2)).unwrap();
         assert_eq!(one.run("0", || response(3)).unwrap().role, Role::Led);
     }
+}
+
+#[test]
+fn refresh_that_succeeds_with_a_zero_ttl_causes_no_backoff() {
+    let (one, keys) = with_stale_keys(2);
+    for _ in 0..10 {
+        let outcome = one.request("0").ttl(Duration::ZERO).run(|| response(404)).unwrap();
+        assert_eq!(outcome.value, response(404));
+        let requests = keys.iter().map(|key| one.request(key).ttl(Duration::ZERO));
+        let outcomes =
+            one.try_run_many(requests, |missing| Ok::<_, ()>(vec![response(404); missing.len()]));
+        assert!(outcomes.unwrap().into_iter().all(|outcome| outcome.unwrap().role == Role::Led));
+    }
+    assert_eq!(one.begin("0").lead().stale(), Some(response(1)));
+}
+
+/// The Python package reports an exception in this way.
+#[test]
+fn failure_response_with_a_zero_ttl_causes_a_backoff() {
+    let (one, _) = with_stale_keys(1);
+    let failure = || response(i32::from_be_bytes(*b"fail"));
+    let call = || one.request("0").ttl(Duration::ZERO).run(failure).unwrap();
+    wait_until("a call that backs off", || call() == old());
+}
+
+#[test]
+fn failed_early_refresh_returns_the_valid_response() {
+    type Call = fn(&Process) -> Option<Outcome<Response>>;
+    let calls: [Call; 3] = [
+        |one| one.try_run("k", || Err("down")).ok(),
+        |one| pollster::block_on(one.try_run_async("k", async { Err("down") })).ok(),
+        |one| one.try_run_many([one.request("k")], |_| Err("down")).ok()?.pop()?.ok(),
+    ];
+    for call in calls {
+        let [one] = processes(always_stale);
+        one.run("k", || response(1)).unwrap();
+        assert_eq!(call(&one), Some(old()));
+        assert_eq!(one.stats().leads, 2);
+    }
+}
+
+#[test]
+fn failed_early_refresh_returns_its_error_if_the_response_is_no_longer_valid() {
+    let [one] = processes(always_stale);
+    one.run("forgotten", || response(1)).unwrap();
+    let failed = one.try_run("forgotten", || {
+        one.forget("forgotten").unwrap();
+        Err("down")
+    });
+    assert!(failed.is_err());
+
+    let ttl = 10 * SHORT;
+    one.request("expired").ttl(ttl).run(|| response(1)).unwrap();
+    let failed = one.try_run("expired", || {
+        pass(2 * ttl);
+        Err("down")
+    });
+    assert!(failed.is_err());
+}
+
+#[test]
+fn response_with_a_short_ttl_of_its_own_is_refreshed_after_half_of_it() {
+    let [one] = processes(|table| table.ttl(10 * LONG).renew_before(2 * LONG));
+    one.begin("token").lead().complete_for(response(1), 2 * LONG).unwrap();
+    assert_eq!(one.begin("token").replayed(), 1);
+    let fresh_for = one.record("token").expires_in.unwrap();
+    assert!(LONG / 2 < fresh_for && fresh_for <= LONG, "{fresh_for:?}");
+
+    one.request("always").ttl(2 * LONG).run(|| response(1)).unwrap();
+    assert_eq!(one.begin("always").lead().stale(), Some(response(1)));
 }
 
 #[test]

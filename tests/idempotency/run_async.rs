@@ -73,6 +73,28 @@ fn error_is_shared_and_stored_as_the_last_failure() {
 }
 
 #[test]
+fn error_reaches_a_caller_that_still_waits_for_a_worker() {
+    const CLAIM_WORKERS: usize = 16;
+    let [one] = processes(|table| table.store_timeout(MAX_WAIT));
+    let (remote, work) = work();
+    let mut leader = leading(one.try_run_async("k", work), &remote);
+    let gates = [(); CLAIM_WORKERS].map(|()| one.flaky.hold_next(Operation::Claim));
+    let begin = |number: usize| Task::waiting(one.request(&number.to_string()).begin_async());
+    let _others: Vec<_> = (0..CLAIM_WORKERS).map(begin).collect();
+    for gate in &gates {
+        gate.wait_arrived(1);
+    }
+    let mut follower = Task::waiting(one.try_run_async("k", async { Ok::<_, &str>(response(1)) }));
+    remote.end(Err("backend is down"));
+    eventually("the leader's error", || leader.step()).unwrap_err();
+    for gate in &gates {
+        gate.open();
+    }
+    let outcome = eventually("the follower's outcome", || follower.step());
+    assert!(matches!(outcome, Err(RunError::Work(_))), "{outcome:?}");
+}
+
+#[test]
 fn caller_with_another_fingerprint_does_not_share_the_work() {
     let [one] = processes(default_options);
     let (remote, work) = work();

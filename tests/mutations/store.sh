@@ -244,7 +244,7 @@ mutate forgotten-here-while-loaded idempotency \
     's/self\.shard\(key\.id\(\)\)\.forgets\.record\(/if false { $&/; s/key\.id\(\), self\.next_sequence\(key\)\);/$& }/'
 mutate forgotten-release-is-shared idempotency \
     forget::later_caller_does_not_share_the_response_of_a_forgotten_release src/idempotency/leases/driver/settle.rs \
-    's/\(Sequence::FOR_ALL, Some\(lead\.as_seen\(\)\)\)/(Sequence::FOR_ALL, None)/'
+    's/lead: Some\(lead\.as_seen\(\)\)/lead: None/'
 mutate forgets-anothers-lead idempotency forget::forget_does_not_release_another_processes_lead src/idempotency/leases/driver/invalidate.rs \
     's/self\.store\.release\(key, lead\.held, release, self\.deadline\(\)\)\?/{ let _ = release; self.evict(key)?; Settled::Done }/'
 mutate hung-server-takes-others-along idempotency leases::hung_server_does_not_delay_heartbeats_to_other_servers \
@@ -267,11 +267,37 @@ mutate model-stale-after-forget model tables_over_memory_store_conform src/idemp
     's/if epoch == write\.lead\.held\.epoch/if epoch >= write.lead.held.epoch/'
 mutate late-completion-leaves-the-copy idempotency refresh::completion_that_is_retried_after_its_ttl_supersedes_the_stale_copy \
     src/idempotency/stale.rs 's/lead\.cached_until\?/lead.cached_until.filter(|at| !clock::passed(*at))?/'
-mutate forgotten-copy-is-restored idempotency refresh::oversized_refresh_does_not_restore_a_forgotten_copy \
-    src/idempotency/leases/driver/invalidate.rs 's/if had_copy \{/if false {/'
+mutate uncached-refresh-backs-off idempotency refresh::refresh_that_succeeds_with_a_zero_ttl_causes_no_backoff src/idempotency/stale.rs \
+    's/if has_succeeded &&/if false \&\& has_succeeded \&\&/'
+mutate python-failure-never-backs-off idempotency refresh::failure_response_with_a_zero_ttl_causes_a_backoff src/idempotency/stale.rs \
+    's/response\.status\(\) != FAILURE_STATUS/response.status() != -FAILURE_STATUS/'
+mutate early-refresh-fails-its-caller idempotency refresh::failed_early_refresh_returns_the_valid_response src/idempotency/stale.rs \
+    's/self\.staleness\.hides_failure\(\)/$& \&\& false/'
+mutate expired-response-hides-a-failure idempotency refresh::failed_early_refresh_returns_its_error_if_the_response_is_no_longer_valid \
+    src/idempotency/stale.rs 's/!clock::passed\(outdated\.expires_at\)/$& || true/'
+mutate own-ttl-is-always-stale idempotency refresh::response_with_a_short_ttl_of_its_own_is_refreshed_after_half_of_it \
+    src/idempotency/stale.rs 's/match lead\.own_ttl/match lead.own_ttl.filter(|_| false)/'
 mutate model-stale-for-nobody model in_memory_table_conforms src/table/flight.rs \
     's/Self::Stale => others_lead/Self::Stale => others_lead \&\& false/'
 mutate busy-batch-is-offered-the-permit idempotency refresh::free_key_does_not_wait_for_busy_batches src/idempotency/claim/attempt/batch.rs \
     's/self\.set_paused\(true\)/self.set_paused(false)/'
 mutate stale-outlasts-its-tenant store stale::sqlite::evict_scope_deletes_stale_copies src/idempotency/scopes.rs \
     's/StaleCopy\.scope_of\(scope\)/StaleCopy.scope_of(b"other")/'
+
+# Failed work.
+mutate each-follower-of-a-failure-leads idempotency try_run::followers_of_a_failure_make_no_store_calls src/idempotency/group.rs \
+    's/request\.error_type == Some\(error_type\)/$& \&\& false/'
+mutate error-outlives-a-remote-success idempotency try_run::caller_that_begins_after_a_remote_success_does_not_get_an_earlier_error \
+    src/idempotency/leases/driver/settle.rs 's/(self\.share\(&lead, sequence)(, GroupOutcome::Failed\(error\))/$1.max(Sequence::FOR_ALL)$2/'
+mutate queued-caller-misses-the-error idempotency run_async::error_reaches_a_caller_that_still_waits_for_a_worker \
+    src/idempotency/claim/attempt/follow.rs 's/if self\.may_wait\(\) && self\.waits_for_others/if false \&\& self.waits_for_others/'
+
+# `forget` and `evict` affect only what existed before them.
+mutate evict-drops-a-later-lead idempotency invalidation::evict_spares_a_lead_that_is_granted_before_its_reply_arrives \
+    src/idempotency/leases/driver/invalidate.rs 's/( +let earlier_leads = [^\n]*\n)( +let existed = [^\n]*\n)/$2$1/'
+mutate forget-discards-a-later-result idempotency invalidation::forget_spares_a_refresh_that_begins_before_its_reply_arrives \
+    src/idempotency/leases/driver/invalidate.rs 's/invalidation\.finish\(had_response/invalidation.apply(key, Self::forget_record); $&/'
+mutate probe-locks-the-key idempotency invalidation::lost_reply_to_the_probe_of_an_evicted_key_blocks_no_caller \
+    src/idempotency/stale/copies.rs 's/Some\(PROBE_LEASE\)/Some(PROBE_LEASE.max(COPY_LEASE))/'
+mutate failed-server-stops-forget idempotency invalidation::failed_server_of_an_auxiliary_record_does_not_keep_the_response_alive \
+    src/idempotency/leases/driver/invalidate.rs 's/\*failed_server == server/$& || true/'

@@ -63,10 +63,6 @@ mutate same-text-is-a-number http::payload::tests::numbers_are_exact_decimals sr
 mutate same-packed-without-end http::payload::tests::compressed_bodies_are_compared_by_content src/http/payload/unpack.rs \
     's/\(decoder\.total_in\(\) == body\.len\(\) as u64\)/(true)/'
 
-# Shared asynchronous work over a store.
-mutate failure-looked-for-once table::work::tests::follower_sees_an_error_that_arrives_while_its_wait_is_polled src/table/work.rs \
-    's/\|ended\| match self\.take_failure\(\)/|ended| match None/'
-
 # Eviction and expiry.
 mutate eviction-blocks-other-keys table::window::tests::large_eviction_neither_delays_nor_loses_capacity_to_other_keys \
     src/table/window.rs 's/let mut guard = None;/let mut guard = Some(self.eviction_lock.lock());/'

@@ -69,6 +69,7 @@ impl StoreBackend {
             refresh: request.refresh,
             replaces: false,
             guarded: None,
+            error_type: None,
             recover: request.recover,
             at_most_once,
             hook: None,
@@ -223,6 +224,10 @@ impl Backend for StoreBackend {
 
     fn stale(&self, lead: u64) -> Option<Response> {
         self.table.driver.outdated_response(lead)
+    }
+
+    fn fallback(&self, lead: u64) -> Option<Response> {
+        self.table.driver.fallback(lead)
     }
 
     fn replace(

@@ -101,10 +101,13 @@ impl PendingBegin {
             let state = Mutex::new(BeginState { phase, timer_at: NEVER, has_extra_time: false });
             SharedBegin { shared, request, deadline, timer, state, queue_waker }
         });
+        // Joining a group can call the wakers of other callers, so it happens before the lock.
+        let mut attempt = begin.new_attempt(begin.request.timeout);
+        attempt.join_running_group();
         // A concurrent `close` waits for this lock, and then fails this caller too.
         let mut state = begin.state.lock();
         begin.register()?;
-        begin.start(&mut state, begin.request.timeout);
+        begin.start(&mut state, attempt);
         drop(state);
         Ok(Self(begin))
     }
@@ -186,10 +189,14 @@ impl SharedBegin {
         Ok(())
     }
 
-    fn start(self: &Arc<Self>, state: &mut BeginState, timeout: Duration) {
+    fn new_attempt(self: &Arc<Self>, timeout: Duration) -> ClaimAttempt {
         let request = ClaimRequest { timeout, ..self.request.clone() };
         let waker = Arc::new(WakeBegin(Arc::downgrade(self)));
-        state.phase = BeginPhase::Waiting(ClaimAttempt::new(&self.shared, request, Some(waker)));
+        ClaimAttempt::new(&self.shared, request, Some(waker))
+    }
+
+    fn start(self: &Arc<Self>, state: &mut BeginState, attempt: ClaimAttempt) {
+        state.phase = BeginPhase::Waiting(attempt);
         state.has_extra_time = false;
         self.fire_at(state, self.deadline);
         self.queue(state);
@@ -197,7 +204,8 @@ impl SharedBegin {
 
     fn start_again(self: &Arc<Self>, state: &mut BeginState) {
         let left = clock::left_until(self.deadline);
-        self.start(state, if self.deadline == NEVER { self.request.timeout } else { left });
+        let timeout = if self.deadline == NEVER { self.request.timeout } else { left };
+        self.start(state, self.new_attempt(timeout));
     }
 
     fn queue(self: &Arc<Self>, state: &mut BeginState) {

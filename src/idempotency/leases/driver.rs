@@ -156,7 +156,12 @@ impl LeadDriver {
 
     /// Returns the outdated response that the lead is refreshing.
     pub fn outdated_response(&self, id: u64) -> Option<Response> {
-        self.live(id)?.renewal?.outdated()
+        self.live(id)?.outdated_response()
+    }
+
+    /// Returns the response that the lead's caller gets instead of the error of its work.
+    pub fn fallback(&self, id: u64) -> Option<Response> {
+        self.live(id)?.fallback()
     }
 
     pub fn check_response_len(&self, response: &Response) -> Result<(), Error> {
@@ -185,7 +190,7 @@ impl LeadDriver {
         self.try_apply(id, event).ok_or_else(|| self.stale_error())
     }
 
-    fn live(&self, id: u64) -> Option<ActiveLead> {
+    pub(in crate::idempotency) fn live(&self, id: u64) -> Option<ActiveLead> {
         if self.is_forked() {
             return None;
         }

@@ -19,7 +19,7 @@ use crate::idempotency::stale::Renewal;
 use crate::idempotency::stale::copies::RefreshClaim;
 use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::platform::sync::{Mutex, MutexGuard};
-use crate::store::{Held, RecordId, RecordKey};
+use crate::store::{Held, RecordId, RecordKey, Response};
 
 /// Maximum total size of the unrecorded responses that are kept in memory.
 const MAX_UNRECORDED_BYTES: usize = 256 << 20;
@@ -70,6 +70,18 @@ impl ActiveLead {
         }
     }
 
+    /// Returns the outdated response that the lead refreshes, unless it has expired or this table
+    /// has forgotten it.
+    pub fn outdated_response(&self) -> Option<Response> {
+        self.renewal.as_ref()?.unexpired_response().filter(|_| !self.is_forgotten())
+    }
+
+    /// Returns the response that the leader's caller gets instead of the error of its work.
+    pub fn fallback(&self) -> Option<Response> {
+        self.outdated_response()
+            .filter(|_| self.renewal.as_deref().is_some_and(Renewal::hides_failure))
+    }
+
     pub fn refresh_claim(&self) -> RefreshClaim<'_> {
         RefreshClaim {
             key: &self.key,
@@ -77,6 +89,7 @@ impl ActiveLead {
             held: self.held,
             lease: self.state.lease.duration,
             cached_until: self.state.phase.result().and_then(StagedResult::cached_until),
+            own_ttl: self.state.phase.result().and_then(|result| result.own_ttl),
         }
     }
 }

@@ -89,6 +89,8 @@ pub(crate) struct StagedResult {
     /// Whether the requested TTL was above zero. Such a response gets a stale copy even if its TTL
     /// has elapsed before the write.
     pub is_cached: bool,
+    /// The TTL that the leader gave this response, if it didn't use the request's TTL.
+    pub own_ttl: Option<Duration>,
 }
 
 /// The progress of the store call that settles a lead.
@@ -272,9 +274,14 @@ impl LeadState {
         let Self { write, lease, has_group, .. } = self;
         let is_writing = write.is_in_flight();
         let is_expired = now >= lease.expires_at;
-        let staged = |response, ttl: Option<Duration>| {
-            let ttl = ttl.unwrap_or(env.ttl);
-            StagedResult { response, expires_at: after(now, ttl), is_cached: !ttl.is_zero() }
+        let staged = |response, own_ttl: Option<Duration>| {
+            let ttl = own_ttl.unwrap_or(env.ttl);
+            StagedResult {
+                response,
+                expires_at: after(now, ttl),
+                is_cached: !ttl.is_zero(),
+                own_ttl,
+            }
         };
         match (event, self.phase.clone()) {
             // Until its caller receives it, a lead can't have any effect.

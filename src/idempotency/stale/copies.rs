@@ -21,7 +21,6 @@ const PROBE_LEASE: Duration = Duration::from_millis(1);
 type Deadline<'a> = &'a dyn Fn() -> Instant;
 
 /// A response that was read from a copy.
-#[derive(Clone)]
 pub(crate) struct Outdated {
     pub response: Response,
     pub expires_at: Timestamp,
@@ -37,6 +36,8 @@ pub(crate) struct RefreshClaim<'a> {
     /// The end of the new response's TTL. This time can be in the past if the write was delayed.
     /// The value is `None` if the requested TTL is zero.
     pub cached_until: Option<Timestamp>,
+    /// The TTL that the leader gave the new response, if it didn't use the request's TTL.
+    pub own_ttl: Option<Duration>,
 }
 
 /// The copy that a lead writes just before it completes.

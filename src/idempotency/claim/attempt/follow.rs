@@ -38,6 +38,18 @@ impl ClaimAttempt {
         }
     }
 
+    /// Joins the key's group if it has one, without calling the store. A non-blocking caller does
+    /// this on its own thread, because the group might end before a worker advances the attempt. The
+    /// caller would then miss an outcome that isn't stored, such as an error, and repeat the work.
+    pub fn join_running_group(&mut self) {
+        if self.may_wait() && self.waits_for_others() {
+            // After an error, the worker joins again and reports that error.
+            if let (state, ClaimStep::Continue) = self.join() {
+                self.state = state;
+            }
+        }
+    }
+
     fn join_options(&self) -> MemoryRequest<'static> {
         let follow = match (self.may_wait(), self.blocks()) {
             (false, _) => Follow::No,
@@ -80,11 +92,11 @@ impl ClaimAttempt {
 
     /// Returns whether the group's outcome is valid for this caller. The outcome must come from a
     /// request that was sent after the caller began. It must not come from a lead that was
-    /// forgotten before the caller began. `Unknown` isn't valid for a caller that may recover.
+    /// forgotten before the caller began.
     pub(super) fn accepts(&self, found: &SequencedOutcome) -> bool {
         found.sequence > self.began_after
             && found.lead.is_none_or(|lead| lead.seen_at > self.tracked_key.forgotten_at)
-            && !(self.request.recover && found.outcome.is_unknown())
+            && found.outcome.suits(&self.request)
     }
 
     fn on_permit(&self, granted: Granted) -> Transition {

@@ -49,7 +49,8 @@ impl BatchedWrite<'_> {
 
     fn record_ttl(&self) -> Duration {
         let ActiveLead { renewal, ttl, .. } = &self.lead;
-        renewal.as_ref().map_or(*ttl, |renewal| renewal.record_ttl(self.response, *ttl))
+        let Some(renewal) = renewal else { return *ttl };
+        renewal.record_ttl(self.lead.refresh_claim(), self.response, *ttl)
     }
 
     fn succeed(self) {

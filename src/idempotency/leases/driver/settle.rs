@@ -49,30 +49,13 @@ impl LeadDriver {
         };
         let (lead, effects) = self.apply_for_leader(id, Event::Settle(intent))?;
         let promotes = matches!(how, Settle::Cancel) && self.config.on_cancel == OnCancel::Promote;
-        let settled = match effects.action {
-            Action::None => return Ok(()),
-            Action::Complete { ttl } => return self.write_response(&lead, ttl),
-            Action::Drop => return self.drop_and_report(id),
-            Action::WriteStaged => self
-                .write(&lead, Event::Settled, false, |deadline| self.store_staged(&lead, deadline)),
-            Action::Abandon => self.write(&lead, Event::Settled, true, |deadline| {
-                self.store_release(&lead, Release::Abandon, deadline)
-            }),
-            Action::Cancel => self.write(&lead, Event::Settled, false, |deadline| {
-                self.store_release(&lead, self.cancellation(&lead, promotes), deadline)
-            }),
-            action => unreachable!("{action:?}"),
-        }?;
+        let sequence = self.groups.next_group_sequence(&lead.tracked_key);
+        let has_group = self.write_settlement(&lead, effects.action, promotes)?;
         if intent == Intent::Cancel {
             increment(&self.counters.cancels);
         }
-        if settled.is_some_and(|(_, effects)| effects.followers == Followers::Share) {
-            // The outcome identifies its lead, so that a caller can reject the outcome if that
-            // caller began after a `forget`.
-            let (sequence, seen) = (Sequence::FOR_ALL, Some(lead.as_seen()));
-            let share = |outcome| {
-                self.groups.resolve(id, SequencedOutcome { outcome, sequence, lead: seen });
-            };
+        if has_group {
+            let share = |outcome| self.share(&lead, sequence, outcome);
             match how {
                 Settle::Cancel if !promotes => {
                     share(GroupOutcome::Failed(ErrorKind::Cancelled.into()));
@@ -85,6 +68,58 @@ impl LeadDriver {
             }
         }
         Ok(())
+    }
+
+    /// Abandons a lead whose work has failed, and gives `error` to the local followers. If another
+    /// leader has taken over, the followers wait for that leader instead.
+    pub(in crate::idempotency) fn fail(&self, id: u64, error: Error) -> Result<(), Error> {
+        let (lead, effects) = self.apply_for_leader(id, Event::Settle(Intent::AbandonWith))?;
+        let sequence = self.groups.next_group_sequence(&lead.tracked_key);
+        let written = self.write_settlement(&lead, effects.action, false);
+        let has_group = match written {
+            Ok(has_group) => has_group,
+            // The outage that failed the work often affects the store too. While the lease lasts,
+            // no other leader can have taken over, so the error is still the key's outcome.
+            Err(_) => self.live(id).is_some_and(|lead| !clock::passed(lead.state.lease.expires_at)),
+        };
+        if has_group {
+            self.share(&lead, sequence, GroupOutcome::Failed(error));
+            self.apply(id, Event::FollowersReleased);
+        }
+        written.map(drop)
+    }
+
+    /// Carries out the action of an [`Event::Settle`]. Returns whether the local followers wait for
+    /// the outcome of the leader's call.
+    fn write_settlement(
+        &self,
+        lead: &ActiveLead,
+        action: Action,
+        promotes: bool,
+    ) -> Result<bool, Error> {
+        let settled = match action {
+            Action::None => return Ok(false),
+            Action::Complete { ttl } => return self.write_response(lead, ttl).map(|()| false),
+            Action::Drop => return self.drop_and_report(lead.id).map(|()| false),
+            Action::WriteStaged => self
+                .write(lead, Event::Settled, false, |deadline| self.store_staged(lead, deadline)),
+            Action::Abandon => self.write(lead, Event::Settled, true, |deadline| {
+                self.store_release(lead, Release::Abandon, deadline)
+            }),
+            Action::Cancel => self.write(lead, Event::Settled, false, |deadline| {
+                self.store_release(lead, self.cancellation(lead, promotes), deadline)
+            }),
+            action => unreachable!("{action:?}"),
+        }?;
+        Ok(settled.is_some_and(|(_, effects)| effects.followers == Followers::Share))
+    }
+
+    /// Ends the lead's group with an outcome. `sequence` was taken before the settling write was
+    /// sent, so a caller that began later rejects the outcome: by then another process may have
+    /// completed the key. A caller that began after a `forget` of the lead rejects it too.
+    fn share(&self, lead: &ActiveLead, sequence: Sequence, outcome: GroupOutcome) {
+        let outcome = SequencedOutcome { outcome, sequence, lead: Some(lead.as_seen()) };
+        self.groups.resolve(lead.id, outcome);
     }
 
     /// Saves a fallback response, which is stored if the leader doesn't complete.
@@ -133,14 +168,13 @@ impl LeadDriver {
             self.housekeeper.count_short_lived(ttl);
         }
         let Some((lead, effects)) = transition else { return };
+        if let Some(renewal) = &lead.renewal {
+            renewal.after_complete(response);
+        }
         match effects.followers {
             Followers::Unchanged => {}
             Followers::QueryStore => self.groups.pass_on(lead.id, lead.as_seen()),
-            Followers::Share => {
-                let outcome = GroupOutcome::Shared(response.clone());
-                let outcome = SequencedOutcome { outcome, sequence, lead: Some(lead.as_seen()) };
-                self.groups.resolve(lead.id, outcome);
-            }
+            Followers::Share => self.share(&lead, sequence, GroupOutcome::Shared(response.clone())),
         }
     }
 

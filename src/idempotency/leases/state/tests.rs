@@ -42,7 +42,12 @@ fn response(status: i32) -> Response {
 }
 
 fn result(status: i32) -> StagedResult {
-    StagedResult { response: response(status), expires_at: after(NOW, TTL), is_cached: true }
+    StagedResult {
+        response: response(status),
+        expires_at: after(NOW, TTL),
+        is_cached: true,
+        own_ttl: None,
+    }
 }
 
 fn staged(status: i32, settle_at: Timestamp) -> Phase {
