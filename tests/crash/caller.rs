@@ -25,7 +25,7 @@ use crate::ledger::{self, Entry, History, Ledger};
 use crate::worker::CrashPlan;
 
 /// The lease is short, so that many leads are lost in a short time.
-const LEASE: Duration = Duration::from_millis(200);
+pub const LEASE: Duration = Duration::from_millis(200);
 /// The timeout for each call to the store.
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that `begin` allows the store even if its own deadline has nearly passed.

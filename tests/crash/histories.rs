@@ -1,10 +1,13 @@
 //! Random combinations of faults: workers are killed, paused and partitioned, servers hang, restart
 //! and fail over, and clocks jump.
 //!
-//! [`caller`](crate::caller) and [`combined`] list the invariants. `ONCEFLIGHT_FAULTS` sets the
-//! number of faults.
+//! [`caller`](crate::caller), [`combined`] and [`invalidations`] list the invariants.
+//! `ONCEFLIGHT_FAULTS` sets the number of faults.
 
 mod combined;
+mod invalidations;
+mod log;
+mod renewer;
 
 use std::process::Command;
 use std::time::Duration;
@@ -12,10 +15,12 @@ use std::{env, thread};
 
 use onceflight::IdempotencyTable;
 
-use self::combined::Log;
 use test_support::proxy::Proxy;
 use test_support::servers::Servers;
 
+use self::combined::Combined;
+use self::invalidations::Invalidations;
+use self::renewer::Renewer;
 use crate::caller::{self, Caller, Counters};
 use crate::faulty_store::Point;
 use crate::harness::{Fixture, Random, env_number, eventually, on_every_store, seed};
@@ -79,17 +84,24 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
     };
     println!("{}: {:?}", fixture.store, caller::check_invariants(caller, &path, reached() + 1));
     let is_sharded = matches!(fixture.store, "memcached" | "redis_cluster");
-    Log::open(&fixture.dir).check_invariants(&table, is_sharded);
+    Combined::open(&fixture.dir).check_invariants(&table, is_sharded);
+    Invalidations::open(&fixture.dir).check_invariants(&table, is_sharded);
 }
 
 /// The worker's main loop.
 fn work(fixture: &Fixture, url: &str, task: &Task<Point>, ledger: &Ledger) {
+    // The C library changes how SQLite locks files, so its table is opened first.
+    let renewer = eventually("a table", || Renewer::open(url, &fixture.scope));
     let table = caller::configure(IdempotencyTable::builder()).scope(&fixture.scope);
     let table = eventually("a table", || table.clone().open(url).ok());
     let (crash_plan, counters) = (CrashPlan::none(), Counters::default());
-    let log = Log::open(&fixture.dir);
+    let combined = Combined::open(&fixture.dir);
+    let invalidations = Invalidations::open(&fixture.dir);
     thread::scope(|threads| {
-        threads.spawn(|| log.work(&table, Random(!task.seed)));
+        threads.spawn(|| combined.work(&table, Random(!task.seed)));
+        // Two threads make these calls, so that one can follow the other.
+        threads.spawn(|| invalidations.work(&table, &renewer, Random(!task.seed ^ 1)));
+        threads.spawn(|| invalidations.work(&table, &renewer, Random(!task.seed ^ 2)));
         for thread in 0..2 {
             let mut random = Random(task.seed ^ thread);
             let own = Random(random.next());

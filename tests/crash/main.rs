@@ -36,7 +36,7 @@ mod disk;
 mod faulty_store;
 mod files;
 mod harness;
-#[cfg(feature = "stores")]
+#[cfg(all(feature = "stores", feature = "capi-core"))]
 mod histories;
 mod kills;
 mod leaders;

@@ -1,6 +1,6 @@
 //! The batches and stale results of a fault history.
 //!
-//! All workers append events to one file, whose length serves as their common clock. The rules:
+//! All workers append events to one [`Log`]. The rules:
 //!
 //! - A key that is cached permanently has one value, whether a batch or a single call returns it.
 //! - A key that is always stale never goes back in time: once a leader's value is stored, no later
@@ -9,15 +9,14 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
-use std::fs::{self, File, OpenOptions};
-use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
 use onceflight::{ErrorKind, IdempotencyTable, Response, Role};
 use serde::{Deserialize, Serialize};
 
+use super::log::Log;
 use crate::harness::{Random, eventually, response};
 
 const LONG: Duration = Duration::from_secs(3600);
@@ -47,30 +46,13 @@ struct Event {
     value: Value,
 }
 
-pub struct Log {
-    path: PathBuf,
-    file: File,
+pub struct Combined {
+    log: Log<Event>,
 }
 
-impl Log {
+impl Combined {
     pub fn open(directory: &Path) -> Self {
-        let path = directory.join("combined");
-        Self { file: OpenOptions::new().create(true).append(true).open(&path).unwrap(), path }
-    }
-
-    fn now(&self) -> u64 {
-        self.file.metadata().unwrap().len()
-    }
-
-    /// Appends an event with one write, so that the lines of several processes don't mix.
-    fn append(&self, event: &Event) {
-        let line = serde_json::to_string(event).unwrap() + "\n";
-        assert_eq!((&self.file).write(line.as_bytes()).unwrap(), line.len());
-    }
-
-    fn events(&self) -> Vec<Event> {
-        let text = fs::read_to_string(&self.path).unwrap();
-        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+        Self { log: Log::open(directory.join("combined")) }
     }
 
     /// Makes calls until the process is killed.
@@ -78,7 +60,7 @@ impl Log {
         loop {
             let (is_stale, len) = (random.one_in(2), random.within(1..STALE_KEYS + 1));
             // The permanent keys advance with the clock, so that all workers compete for new ones.
-            let first = self.now() / 2000 + random.below(STALE_KEYS);
+            let first = self.log.now() / 2000 + random.below(STALE_KEYS);
             let key = |at| if is_stale { Key::Stale(at % STALE_KEYS) } else { Key::Permanent(at) };
             self.call(table, &(first..first + len).map(key).collect::<Vec<_>>(), &mut random);
             thread::sleep(Duration::from_millis(random.within(5..30)));
@@ -92,10 +74,10 @@ impl Log {
             let request = table.request(&names[at]).ttl(LONG).timeout(timeout);
             if matches!(keys[at], Key::Stale(_)) { request.renew_before(LONG) } else { request }
         };
-        let began_at = self.now();
+        let began_at = self.log.now();
         let mut make = |at: usize| {
             let value =
-                Value { key: keys[at], began_at, made_at: self.now(), nonce: random.next() };
+                Value { key: keys[at], began_at, made_at: self.log.now(), nonce: random.next() };
             thread::sleep(Duration::from_millis(random.below(20)));
             response(serde_json::to_vec(&value).unwrap())
         };
@@ -113,7 +95,7 @@ impl Log {
                 Ok(it) => {
                     let (value, has_led) = (value_of(&it.value), it.role == Role::Led);
                     assert_eq!(value.key, *key);
-                    self.append(&Event { began_at, ended_at: self.now(), has_led, value });
+                    self.log.append(&Event { began_at, ended_at: self.log.now(), has_led, value });
                 }
                 Err(error) => {
                     assert!(
@@ -128,7 +110,7 @@ impl Log {
     /// Checks the rules, once all workers are dead.
     pub fn check_invariants(&self, table: &IdempotencyTable, is_sharded: bool) {
         let mut by_key = HashMap::<_, Vec<_>>::new();
-        for event in self.events() {
+        for event in self.log.events() {
             by_key.entry(event.value.key).or_default().push(event);
         }
         let (mut permanent_keys, mut stale_replays) = (0, 0);
