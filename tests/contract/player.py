@@ -150,7 +150,7 @@ class Player:
                 self._open(is_elsewhere, scenario)
             for step in scenario.steps:
                 expected = step.expected_on(self._target.tags)
-                results.append(self._take(step, expected))
+                results.append(self._repeat(step, expected) if step.is_repeated else self._take(step, expected))
                 if expected not in (None, results[-1]):
                     raise Failed(f"expected `{expected}`, but got `{results.pop()}`")
             if unfinished := list(self._unfinished()):
@@ -178,10 +178,20 @@ class Player:
         if reply != "ok":
             raise Failed(f"opening the table gave `{reply}`")
 
+    def _repeat(self, step: Step, expected: str) -> str:
+        def succeeds_without_work() -> bool:
+            executions = self._executions
+            return self._take(step, expected) == expected and self._executions == executions
+
+        poll(succeeds_without_work, "no call got this result without doing the work")
+        return expected
+
     def _take(self, step: Step, expected: str | None) -> str:
         verb, fields = step.action.verb, dict(step.action.fields)
         if "key" in fields:
             fields["key"] = f"{self._prefix}:{fields['key']}"
+        if verb == "open":
+            fields["url"] = self._target.url
         if verb == "sleep":
             time.sleep(int(fields["time"]) / 1000)
             return ""

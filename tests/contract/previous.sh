@@ -15,4 +15,5 @@ git archive "$release" | tar -x -C "$checkout"
 cp -p tests/contract/adapters/rust.rs "$checkout/examples/contract_adapter.rs"
 cd "$checkout"
 export CARGO_TARGET_DIR=$checkout/target
-cargo build --locked --package onceflight --package onceflight-c --all-features --lib --example contract_adapter
+cargo build --locked --package onceflight --package onceflight-c --all-features --lib
+cargo rustc --locked --package onceflight --all-features --example contract_adapter -- --cfg previous_release

@@ -21,16 +21,19 @@ from scenario import Scenario, load, parse
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 
-# A scenario can need these capabilities, and also `memory` or `store`.
+# A scenario can need these capabilities, and also a language, an adapter, `memory` or `store`.
 CAPABILITIES = {
-    "rust-threads": {"background", "panic", "retain"},
-    "rust-async": {"background", "panic", "retain"},
-    "c": {"background", "panic"},
-    "cpp": set(),
-    "python-threads": {"background", "panic", "renew"},
-    "python-asyncio": {"background", "panic", "renew"},
+    "rust-threads": {"background", "panic", "evict_by_popularity", "forget_if", "ttl_from"},
+    "rust-async": {"background", "panic", "evict_by_popularity", "forget_if", "ttl_from"},
+    "c": {"background", "panic", "evict_by_popularity", "forget_if"},
+    "cpp": {"evict_by_popularity", "forget_if", "ttl_from"},
+    "python-threads": {"background", "panic", "evict_by_popularity", "renew"},
+    "python-asyncio": {"background", "panic", "evict_by_popularity", "renew"},
 }
 SERVERS = ["postgres", "mysql", "redis", "redis-cluster", "memcached"]
+
+# A comparison with the previous release also checks that the text of each mark appears in its document.
+DOCUMENTS = {"difference": "docs/keys.md", "correction": "CHANGELOG.md", "feature": "CHANGELOG.md"}
 
 # The targets mostly wait for each other's replies and for TTLs, so several run at a time.
 PARALLEL_TARGETS = 4
@@ -132,10 +135,13 @@ def play_all(scenarios: list[Scenario], targets: list[Target], scratch: str) -> 
 
 def check_written(arguments: argparse.Namespace, targets: list[Target], scratch: str) -> Iterator[tuple[str, str]]:
     scenarios = [scenario for scenario in load(HERE / "scenarios") if arguments.k in scenario.name]
-    known = {"memory", "store"}.union(*CAPABILITIES.values())
+    known = {"memory", "store", "rust", "python", *CAPABILITIES}.union(*CAPABILITIES.values())
     for scenario, outcomes in zip(scenarios, play_all(scenarios, targets, scratch)):
         if unknown := scenario.needs - known:
             yield "failed", f"{scenario.name}\nno adapter has the capabilities {sorted(unknown)}"
+        for mark, text in scenario.marks.items():
+            if arguments.previous and text not in " ".join((ROOT / DOCUMENTS[mark]).read_text().split()):
+                yield "failed", f"{scenario.name}\n{DOCUMENTS[mark]} does not mention this {mark}: {text}"
         for target, outcome in zip(targets, outcomes):
             if outcome is None:
                 yield "skipped", ""

@@ -9,18 +9,25 @@ from pathlib import Path
 # These tables map each verb to the names of its positional arguments.
 CALLS = {"run": ["key"], "begin": ["key"], "renew": ["key"]}
 ENDINGS = {"return": ["value"], "fail": ["value"], "panic": [], "cancel": [], "abandon": [], "decline": []}
-OPERATIONS = {"get": ["key"], "insert": ["key", "value"], "forget": ["key"], "evict": ["key"], "clear": [], "close": []}
-VERBS = {**CALLS, **ENDINGS, **OPERATIONS, "sleep": ["time"], "executions": [], "": []}
+VERBS = {
+    **CALLS,
+    **ENDINGS,
+    **dict.fromkeys(["get", "forget", "evict"], ["key"]),
+    **dict.fromkeys(["insert", "forget_if"], ["key", "value"]),
+    **dict.fromkeys(["open", "clear", "close", "executions", ""], []),
+    "sleep": ["time"],
+}
 
 # An adapter ignores a field that it does not know, so the parser rejects misspelled names.
 DURATIONS = {"ttl", "stale_for", "renew_before", "timeout", "lease", "time"}
 FIELDS = DURATIONS | {
     *("key", "value", "fingerprint", "recover", "background", "at_most_once", "heartbeat", "fail_all"),
     *("max_in_flight", "max_waiters", "max_completed", "max_response_len", "retain_all_but"),
+    *("evict_by_popularity", "ttl_from", "idle_runtime"),
 }
 MILLISECONDS = {"ms": 1, "s": 1000, "h": 3_600_000}
 
-STEP = re.compile(r"(?P<elsewhere>elsewhere )?(?P<caller>[A-Z]\b)? ?(?P<action>.*?) ?(?:-> (?P<expected>.+))?")
+STEP = re.compile(r"(?P<prefix>elsewhere |repeat )?(?P<caller>[A-Z]\b)? ?(?P<action>.*?) ?(?:-> (?P<expected>.+))?")
 
 
 @dataclass
@@ -33,6 +40,7 @@ class Action:
 class Step:
     text: str
     is_elsewhere: bool
+    is_repeated: bool
     caller: str | None
     action: Action
     ending: Action | None  # The driver ends the call's work with this action as soon as the work starts.
@@ -93,7 +101,8 @@ def _step(line: str) -> Step:
     action, _, ending = match["action"].partition(" then ")
     return Step(
         text=line,
-        is_elsewhere=bool(match["elsewhere"]),
+        is_elsewhere=match["prefix"] == "elsewhere ",
+        is_repeated=match["prefix"] == "repeat ",
         caller=match["caller"],
         action=_action(action),
         ending=_action(ending) if ending else None,

@@ -92,6 +92,9 @@ static int32_t open_table(const command *command)
         {"max_waiters", onceflight_options_set_max_waiters},
         {"max_completed", onceflight_options_set_max_completed},
         {"max_response_len", onceflight_options_set_max_response_len},
+#ifndef PREVIOUS_RELEASE
+        {"evict_by_popularity", onceflight_options_set_evict_by_popularity},
+#endif
     };
     onceflight_options *options = onceflight_options_new();
     int32_t code = ONCEFLIGHT_OK;
@@ -154,6 +157,11 @@ static void settle(const call *call, const command *ending)
 {
     const onceflight_slice value = field(ending, "value");
     const int is_run = is(&call->command, "run");
+    onceflight_response *fallback = NULL;
+#ifndef PREVIOUS_RELEASE
+    if (is(ending, "fail") && !call->has_replied)
+        onceflight_fallback(table, call->lead, &fallback);
+#endif
     int32_t code;
     if (call->lead == 0) // The call bypasses the table.
         code = ONCEFLIGHT_OK;
@@ -174,7 +182,9 @@ static void settle(const call *call, const command *ending)
 
     if (call->has_replied)
         return;
-    if (is(ending, "panic"))
+    if (fallback != NULL)
+        report_response(ending->id, fallback);
+    else if (is(ending, "panic"))
         report(ending->id, "", "panic");
     else if (is(ending, "fail"))
         report_bytes(ending->id, "failure ", value.data, value.len);
@@ -228,6 +238,10 @@ int main(void)
             report_code(next.id, onceflight_insert(table, key.data, key.len, 0, value.data, value.len));
         } else if (is(&next, "forget")) {
             report_code(next.id, onceflight_forget(table, key.data, key.len));
+#ifndef PREVIOUS_RELEASE
+        } else if (is(&next, "forget_if")) {
+            report_code(next.id, onceflight_forget_if(table, key.data, key.len, 0, value.data, value.len));
+#endif
         } else if (is(&next, "evict")) {
             report_code(next.id, onceflight_evict(table, NULL, 0, key.data, key.len));
         } else if (is(&next, "clear")) {

@@ -12,6 +12,9 @@ namespace {
 
 using onceflight::Table;
 
+// C++ has no option `ttl_from`. With that option, the work returns a `Cached` with a TTL.
+bool values_state_ttl = false;
+
 struct Command {
     explicit Command(const std::string &line)
     {
@@ -59,6 +62,7 @@ std::string reply_of(const Action &action)
 
 Table open_table(const Command &command)
 {
+    values_state_ttl = command.has("ttl_from");
     onceflight::Options options;
     if (command.has("ttl"))
         options.completed_ttl(command.duration("ttl"));
@@ -80,6 +84,10 @@ Table open_table(const Command &command)
         options.max_completed(command.number("max_completed"));
     if (command.has("max_response_len"))
         options.max_response_len(command.number("max_response_len"));
+#ifndef PREVIOUS_RELEASE
+    if (command.has("evict_by_popularity"))
+        options.evict_by_popularity();
+#endif
     return command["url"] == "memory:" ? Table(options) : Table::open(command["url"], options);
 }
 
@@ -107,6 +115,12 @@ std::string run(const Table &table, const Command &command, std::future<Command>
             throw Failure(ending["value"]);
         return ending["value"];
     };
+    const auto work_with_ttl = [&] {
+        const std::string value = work();
+        return onceflight::Cached(value).ttl(onceflight::milliseconds(std::stoi(value.substr(value.find('@') + 1))));
+    };
+    if (values_state_ttl)
+        return *table.run(request_of(command), work_with_ttl);
     return table.run(request_of(command), work).body();
 }
 
@@ -152,6 +166,10 @@ std::string execute(std::shared_ptr<Table> &table, const Command &command)
         table->insert(command["key"], command["value"]);
     else if (command.verb == "forget")
         table->forget(command["key"]);
+#ifndef PREVIOUS_RELEASE
+    else if (command.verb == "forget_if")
+        table->forget_if(command["key"], command["value"]);
+#endif
     else if (command.verb == "clear")
         table->clear();
     else if (command.verb == "close")

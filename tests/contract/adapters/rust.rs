@@ -1,20 +1,26 @@
 //! The adapter for Rust: `contract_adapter threads` or `contract_adapter async`.
 //!
-//! The adapter executes the driver's commands, which `../README.md` describes.
+//! The adapter executes the driver's commands, which `../README.md` describes. `previous.sh` builds
+//! it for the previous release too, without the calls that are new.
+#![allow(unexpected_cfgs, reason = "only `previous.sh` sets `previous_release`")]
 
 use std::collections::HashMap;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
-use std::{env, io, process, thread};
+use std::{env, future, io, process, thread};
 
 use onceflight::asynchronous::StoreBegin;
 use onceflight::{Begin, DedupTable, Error, IdempotencyTable, OnCancel, Response, RunError};
 use pollster::block_on;
-use tokio::runtime::Runtime;
+use tokio::runtime::{self, Runtime};
 use tokio::sync::oneshot;
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
+
+/// A runtime that makes progress only while a call is inside its `block_on`.
+static IDLE_RUNTIME: LazyLock<Runtime> =
+    LazyLock::new(|| runtime::Builder::new_current_thread().enable_time().build().unwrap());
 
 fn main() {
     let is_async = env::args().nth(1).expect("pass threads or async") == "async";
@@ -25,24 +31,21 @@ fn main() {
         let id = command.id.clone();
         match command.verb.as_str() {
             "open" => {
-                let opened = Table::open(&command).map(|opened| table = Arc::new(opened));
-                report(&id, opened.map(ok));
+                let open = || Table::open(&command).map(|opened| table = Arc::new(opened)).map(ok);
+                report(&id, open);
             }
             "run" | "begin" => {
                 let (sender, ending) = oneshot::channel();
                 endings.insert(id.clone(), sender);
                 let work = Work { id: id.clone(), ending };
                 let table = Arc::clone(&table);
-                thread::spawn(move || {
-                    let call = AssertUnwindSafe(|| table.call(&command, work, is_async));
-                    report(&id, panic::catch_unwind(call).unwrap_or_else(|_| Ok("panic".into())));
-                });
+                thread::spawn(move || report(&id, || table.call(&command, work, is_async)));
             }
             "return" | "fail" | "panic" | "cancel" | "abandon" | "decline" => {
                 let sent = endings.remove(&id).unwrap().send(command);
                 assert!(sent.is_ok(), "the table has dropped the work of call {id}");
             }
-            _ => report(&id, table.execute(&command)),
+            _ => report(&id, || table.execute(&command)),
         }
     }
     // After a failed scenario, other threads may still be waiting.
@@ -52,10 +55,11 @@ fn main() {
 /// The text that the driver receives, or an error of the table.
 type Reply = Result<String, Error>;
 
-fn report(id: &str, reply: Reply) {
-    match reply {
-        Ok(text) => println!("{id} {text}"),
-        Err(error) => println!("{id} error {:?}", error.kind()),
+fn report(id: &str, action: impl FnOnce() -> Reply) {
+    match panic::catch_unwind(AssertUnwindSafe(action)) {
+        Ok(Ok(text)) => println!("{id} {text}"),
+        Ok(Err(error)) => println!("{id} error {:?}", error.kind()),
+        Err(_) => println!("{id} panic"),
     }
 }
 
@@ -172,6 +176,9 @@ macro_rules! run {
         let request = request!($table, $command);
         // Only on tokio does an async call refresh in the background.
         let outcome = match ($is_async, $command.get("background").is_some()) {
+            _ if $command.get("idle_runtime").is_some() => {
+                IDLE_RUNTIME.block_on(request.try_run_async(future::ready(Ok($command.value()))))
+            }
             (true, true) => RUNTIME.block_on(request.try_run_async($work.run())),
             (true, false) => block_on(request.try_run_async($work.run())),
             (false, true) => {
@@ -234,6 +241,15 @@ impl Table {
             weigher: command.get("max_response_len").map(|_| |_: &String, value: &Response| value.data().len()),
             retain: rejected.map(|rejected| move |value: &Response| text(value) != rejected),
         );
+        #[cfg(not(previous_release))]
+        let builder = {
+            let hook = |_: &String, value: &Response| {
+                Duration::from_millis(text(value).split_once('@').unwrap().1.parse().unwrap())
+            };
+            let builder = with!(builder, ttl_from: command.get("ttl_from").map(|_| hook));
+            let is_by_popularity = command.get("evict_by_popularity").is_some();
+            if is_by_popularity { builder.evict_by_popularity() } else { builder }
+        };
         Ok(Self::Memory(builder.build()))
     }
 
@@ -288,6 +304,10 @@ impl Table {
                 Ok("ok".into())
             }
             (Self::Store(table), "evict") => table.evict(command.key()).map(ok),
+            #[cfg(not(previous_release))]
+            (Self::Memory(table), "forget_if") => {
+                table.forget_if(command.key(), &command.value()).map(ok)
+            }
             (_, verb) => panic!("this table has no command {verb}"),
         }
     }
