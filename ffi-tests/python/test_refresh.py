@@ -59,6 +59,33 @@ class Cases:
             self.assertEqual([load(), load(), load()], ["old", "old", "new"])
         self.assertIn("no database", str(log.output))
 
+    def test_failed_early_refresh_does_not_return_an_expired_result(self):
+        def query():
+            if next(calls) == 0:
+                return "old"
+            time.sleep(0.25)  # The old result expires in this time.
+            raise OSError("no database")
+
+        calls = itertools.count()
+        load = self.decorated(query, ttl=0.2, renew_before=0.2, background=False)
+        self.assertEqual(load(), "old")
+        self.assertRaises(OSError, load)
+
+    def test_follower_of_a_failed_refresh_gets_its_exception(self):
+        table, key, followers = self.table(), self.key(), []
+
+        def refresh():
+            followers.append(Thread(lambda: table.run(key, self.fail)))
+            until_waiting(table, 1)
+            raise OSError("no database")
+
+        table.run(key, lambda: "old", ttl=0.001, stale_for=LONG)
+        with self.assertLogs("onceflight"):
+            until(
+                lambda: table.run(key, refresh, ttl=LONG, stale_for=LONG, background=False) and followers, "a refresh"
+            )
+        self.assertRaises(OSError, followers[0].result)
+
     def test_refresh_with_a_ttl_of_zero_leaves_the_old_result(self):
         table, key = self.table(completed_ttl=LONG, renew_before=LONG), self.key()
         table.run(key, lambda: "old")
@@ -251,18 +278,6 @@ class Memory(InMemory, Cases, unittest.TestCase):
             table = Table(completed_ttl=LONG)
             load = dedupe(table, key=lambda: "k", **options)(Query("old", "new"))
             self.assertEqual([load(), load.renew(), load(), table.stats().leads], ["old", "new", "new", 1])
-
-    def test_failed_early_refresh_does_not_return_an_expired_result(self):
-        def query():
-            if next(calls) == 0:
-                return "old"
-            time.sleep(0.25)  # The old result expires in this time.
-            raise OSError("no database")
-
-        calls = itertools.count()
-        load = self.decorated(query, ttl=0.2, renew_before=0.2, background=False)
-        self.assertEqual(load(), "old")
-        self.assertRaises(OSError, load)
 
     def test_failing_refreshes_back_off(self):
         query = Query("old", *[OSError("rate limit")] * 100)

@@ -364,10 +364,11 @@ def steps(
             refresh.check_arguments(grant)
             if has_failed:
                 refresh.note_failure(grant, request)
-        if renews and (has_failed or (name in objects.kept and not objects.can_keep(name, reply[0]))):
+        if has_failed:
+            # A refresh does not bind its key to a fingerprint, and must not count as a lost attempt.
+            _share_error(table, grant, name, None if renews else request, reply[0])
+        elif renews and name in objects.kept and not objects.can_keep(name, reply[0]):
             grant.state = ASKED  # The lead is cancelled, because an outcome would replace the old object.
-        elif has_failed:
-            _share_error(table, grant, name, request, reply[0])
         else:
             _share(objects, grant, grant.lead.value, reply[0], ttl_ms, copies, False, request)
     finally:
