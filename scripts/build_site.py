@@ -54,6 +54,8 @@ def summary() -> str:
     """Returns docs/SUMMARY.md with links from the repository's root, and with the generated pages."""
     text = (ROOT / "docs" / "SUMMARY.md").read_text(encoding="utf-8")
     text = LINK.sub(lambda link: "](" + posixpath.normpath(f"docs/{link[1]}"), text)
+    # The README links to the table of contents, so the site needs it as a page too.
+    text = text.replace("(README.md)\n", "(README.md)\n[Contents](docs/SUMMARY.md)\n", 1)
     return text.replace("# Reference\n\n", f"# Reference\n\n{GENERATED_PAGES}")
 
 
