@@ -1486,6 +1486,7 @@ typedef struct onceflight_http_request {
     /// "http" or "https" as the client sees it, from X-Forwarded-Proto if present. NULL if unknown.
     const char *scheme;
     /// The Cookie header, or NULL. Set-Cookie is replayed only to a client with the same cookies.
+    /// Without a principal, so is the whole response.
     const uint8_t *cookie;
     /// The length of `cookie`.
     size_t cookie_len;
@@ -1514,12 +1515,20 @@ typedef struct onceflight_http_request {
     /// 1 if the server has authenticated `principal`. If two verified users send the same unique
     /// key, both requests are executed.
     uint64_t is_verified;
+    /// The request's header lines in HTTP/1.1 format, or NULL. Without a principal, a response is
+    /// replayed only to a request with the same Authorization, API-Key, X-API-Key, X-Token,
+    /// X-Auth-Token and X-Access-Token. All other lines are ignored, and may be omitted.
+    const uint8_t *headers;
+    /// The length of `headers`.
+    size_t headers_len;
+    /// Private: 1 if the server itself decides who may read a response that has no principal.
+    uint64_t checks_reader;
 } onceflight_http_request;
 
 /// The initializer of an onceflight_http_request.
 #define ONCEFLIGHT_HTTP_REQUEST_INIT \
     { sizeof(onceflight_http_request), NULL, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, \
-      0, NULL, 0, NULL, NULL, 0, NULL, 0, NULL, 0, 0, NULL, 0, NULL, 0, 0, 0 }
+      0, NULL, 0, NULL, NULL, 0, NULL, 0, NULL, 0, 0, NULL, 0, NULL, 0, 0, 0, NULL, 0, 0 }
 
 /// Selects the default rule. As a requirement, it lets the method decide whether a key is needed.
 /// As a decision, it lets the status decide whether the response is stored.
@@ -1650,6 +1659,7 @@ int32_t onceflight_http_settle(const onceflight_table *table, onceflight_lead le
 
 /// Like onceflight_http_settle, with the request, which may be NULL. The request is needed to
 /// classify some redirects and RPC responses, and to replay Set-Cookie only to the same client.
+/// If there is no principal, the request's cookies and credential headers protect the response.
 int32_t onceflight_http_settle_for(const onceflight_table *table, onceflight_lead lead,
                                    const onceflight_http *http,
                                    const onceflight_http_request *request, int32_t keep,
@@ -1664,11 +1674,15 @@ int32_t onceflight_http_first_status(const onceflight_http *http, const char *me
 /// Builds the reply for a duplicate request from `kept`, the response that the begin call returned.
 /// The reply is the original response, marked as a replay. If the original response was not stored,
 /// the reply is a rejection. Free `*response`.
+///
+/// This function cannot compare cookies and credential headers. If a request may lack a principal,
+/// use onceflight_http_replay_for.
 int32_t onceflight_http_replay(const onceflight_http *http, const char *method,
                                const onceflight_response *kept, onceflight_response **response);
 
 /// Like onceflight_http_replay, with the request. Set-Cookie is replayed only if the client has the
-/// same cookies as the client that sent the original request.
+/// same cookies as the client that sent the original request. A request without a principal is
+/// rejected with 409 if its cookies or credential headers differ from those of the original.
 int32_t onceflight_http_replay_for(const onceflight_http *http,
                                    const onceflight_http_request *request,
                                    const onceflight_response *kept, onceflight_response **response);
@@ -1682,8 +1696,7 @@ int32_t onceflight_http_replay_stored(const onceflight_http *http,
 /// A reason for a rejection: the request body was truncated.
 #define ONCEFLIGHT_HTTP_INCOMPLETE 400
 
-/// A reason for a rejection: a request with this unique key was executed, possibly for another
-/// principal.
+/// A reason for a rejection: a request with this key was executed, possibly for another caller.
 #define ONCEFLIGHT_HTTP_CARRIED_OUT 409
 
 /// A reason for a rejection: the length of the body is unknown.

@@ -22,7 +22,14 @@ class Options(capi.HttpOptions):
 
 
 class Request(capi.HttpRequest):
-    _fields_ = (("origin", c_char_p), ("origin_len", c_size_t), ("is_from_proxy", c_uint64))
+    _fields_ = (
+        ("origin", c_char_p),
+        ("origin_len", c_size_t),
+        ("is_from_proxy", c_uint64),
+        ("is_verified", c_uint64),
+        ("headers", c_char_p),
+        ("headers_len", c_size_t),
+    )
 
 
 class Name(capi.HttpName):
@@ -66,6 +73,7 @@ def describe(environ, body):
         "query": environ["QUERY_STRING"] or None,
         "content_type": environ["CONTENT_TYPE"],
         "payload": body.decode("latin-1"),
+        "headers": "".join(f"{name}: {value}\r\n" for name, value in dict(wsgi_target.headers(environ)).items()),
         **{name: environ.get(f"HTTP_{name.upper()}") for name in ("host", "cookie", "accept", "origin")},
     }
     request = Request(sizeof(Request), environ["REQUEST_METHOD"].encode(), body_len=len(body))

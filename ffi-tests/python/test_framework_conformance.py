@@ -16,8 +16,8 @@ MIDDLEWARE_ONLY = (
     " optional payload_field retry_after_ms store_timeout_ms strict strip keep_alive chunks"
 ).split()
 # A view's key is blocked after a failure. Waiting requests poll the database, so they don't share a failed response.
-# Without a verified user, a replay also requires the first request's cookies.
-MISSING_IN_VIEWS = [*MIDDLEWARE_ONLY, "repeats", "shares_failures", "any_cookies"]
+# Without a verified user, a view compares sessions by rules of its own.
+MISSING_IN_VIEWS = [*MIDDLEWARE_ONLY, "repeats", "shares_failures", "credentials_mark"]
 MISSING_IN_ONCE = [*MISSING_IN_VIEWS, "keyless_put"]
 # Each of these options needs another server process, and once_cases.py already checks that options apply.
 NIGHTLY_ONLY = [] if ALL else "hold ignore_fields lasting shared ttl_ms wait_ms".split()

@@ -11,7 +11,7 @@ from stores import ALL
 
 SUITE = ROOT / "tests" / "http" / "conformance"
 # Not how a server reads requests: that is the server's.
-CASES = "answers checkpoints keys origins outcomes pages payloads progress unique store streams".split()
+CASES = "answers checkpoints credentials keys origins outcomes pages payloads progress unique store streams".split()
 # The library decides the rules. Without --all these cases are left, in which a middleware has to carry something over.
 CARRIED = """
     test_01_many_clients test_04_what_no_header test_05_several test_07_another_route test_09_another test_10_another_payload

@@ -340,6 +340,7 @@ class Middleware(Generic[App, Asked]):
             body_len=len(body),
             key=latin(key),
             principal=principal,
+            headers=b"" if principal else rules.credential_lines(field),
             # The first release knew users by this header. Whoever sent none was a guest.
             former_principal=self._credentials(asked) or None if principal[:1] == VERIFIED else None,
             host=latin(field("x-forwarded-host") or field("host") or ""),

@@ -179,6 +179,8 @@ class HttpRequest(ctypes.Structure):
         *_bytes("origin"),
         ("is_from_proxy", c_uint64),
         ("is_verified", c_uint64),
+        *_bytes("headers"),
+        ("checks_reader", c_uint64),
     ]
 
 

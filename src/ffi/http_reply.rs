@@ -21,8 +21,7 @@ use crate::http::rules::Rules;
 
 /// A reason for a rejection: the request body was truncated.
 pub const ONCEFLIGHT_HTTP_INCOMPLETE: i32 = 400;
-/// A reason for a rejection: a request with this unique key was executed, possibly for another
-/// principal.
+/// A reason for a rejection: a request with this key was executed, possibly for another caller.
 pub const ONCEFLIGHT_HTTP_CARRIED_OUT: i32 = 409;
 /// A reason for a rejection: the length of the body is unknown.
 pub const ONCEFLIGHT_HTTP_LENGTH_REQUIRED: i32 = 411;
@@ -34,6 +33,9 @@ pub const ONCEFLIGHT_HTTP_NO_RESPONSE: i32 = 500;
 /// Builds the reply for a duplicate request from `kept`, the response that the begin call returned.
 /// The reply is the original response, marked as a replay. If the original response was not stored,
 /// the reply is a rejection. Free `*response`.
+///
+/// This function cannot compare cookies and credential headers. If a request may lack a principal,
+/// use onceflight_http_replay_for.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_replay(
     http: *const onceflight_http,
@@ -47,14 +49,16 @@ pub unsafe extern "C" fn onceflight_http_replay(
             let method = self::method(method)?;
             let kept = borrow(kept).ok_or_else(|| CallFailure::null("kept"))?;
             let kept = (kept.status(), kept.data());
-            let reply = http.rules.replay(&Recipient::default(), None, &parse_method(method), kept);
+            let reply =
+                http.rules.replay(&Recipient::default(), None, None, &parse_method(method), kept);
             Ok(out.put_reply(&reply, ONCEFLIGHT_OK))
         })
     }
 }
 
 /// Like onceflight_http_replay, with the request. Set-Cookie is replayed only if the client has the
-/// same cookies as the client that sent the original request.
+/// same cookies as the client that sent the original request. A request without a principal is
+/// rejected with 409 if its cookies or credential headers differ from those of the original.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_replay_for(
     http: *const onceflight_http,
@@ -96,7 +100,14 @@ pub unsafe extern "C" fn onceflight_http_replay_stored(
 fn replay<'k>(rules: &Rules, request: &HttpRequest<'_>, kept: (i32, &'k [u8])) -> Reply<'k> {
     let received = &request.received;
     let client = cookies::client(&rules.secret, &received.cookies);
-    rules.replay(&received.recipient, client, &parse_method(received.method), kept)
+    let credentials = rules.credentials(received);
+    rules.replay(
+        &received.recipient,
+        client,
+        credentials.as_ref(),
+        &parse_method(received.method),
+        kept,
+    )
 }
 
 /// Builds the reply for a request that was not executed. Free `*response`.

@@ -12,6 +12,8 @@ use super::key::{bytes, text};
 use super::request::{OutFields, Versioned, read};
 use super::response::onceflight_response;
 use crate::fingerprint::Fingerprint;
+use crate::http::credentials::is_credential_header;
+use crate::http::headers::HeaderField;
 use crate::http::name::Names;
 use crate::http::request::{ReceivedRequest, Recipient, key};
 use crate::http::rules::Rules;
@@ -61,6 +63,7 @@ pub struct onceflight_http_request {
     /// "http" or "https" as the client sees it, from X-Forwarded-Proto if present. NULL if unknown.
     pub scheme: *const c_char,
     /// The Cookie header, or NULL. Set-Cookie is replayed only to a client with the same cookies.
+    /// Without a principal, so is the whole response.
     pub cookie: *const u8,
     /// The length of `cookie`.
     pub cookie_len: usize,
@@ -89,6 +92,14 @@ pub struct onceflight_http_request {
     /// 1 if the server has authenticated `principal`. If two verified users send the same unique
     /// key, both requests are executed.
     pub is_verified: u64,
+    /// The request's header lines in HTTP/1.1 format, or NULL. Without a principal, a response is
+    /// replayed only to a request with the same Authorization, API-Key, X-API-Key, X-Token,
+    /// X-Auth-Token and X-Access-Token. All other lines are ignored, and may be omitted.
+    pub headers: *const u8,
+    /// The length of `headers`.
+    pub headers_len: usize,
+    /// Private: 1 if the server itself decides who may read a response that has no principal.
+    pub checks_reader: u64,
 }
 
 // SAFETY: the struct is `repr(C)`, begins with its size, and has only integers and pointers.
@@ -230,6 +241,7 @@ impl HttpRequest<'_> {
             optional(it.content_encoding, it.content_encoding_len, "content_encoding")?;
         let legacy_principal =
             optional(it.former_principal, it.former_principal_len, "former_principal")?;
+        let headers = optional(it.headers, it.headers_len, "headers")?.unwrap_or_default();
         Ok(Self {
             key: optional(it.key, it.key_len, "key")?,
             received: ReceivedRequest {
@@ -245,6 +257,8 @@ impl HttpRequest<'_> {
                 is_verified: it.is_verified != 0,
                 caller: None,
                 cookies: optional(it.cookie, it.cookie_len, "cookie")?.unwrap_or_default().into(),
+                credential_headers: credential_headers(headers),
+                checks_reader: it.checks_reader != 0,
                 content_type,
                 content_encoding,
                 payload: optional(it.payload, it.payload_len, "payload")?.unwrap_or_default(),
@@ -307,6 +321,16 @@ impl onceflight_http {
         name.note[..note.len()].copy_from_slice(note.as_bytes());
         Ok(())
     }
+}
+
+/// Returns the credential headers among these lines. Invalid lines are ignored, because a client
+/// must not be able to make the server's calls fail.
+fn credential_headers(lines: &[u8]) -> Vec<HeaderField<'_>> {
+    let fields = lines.split(|&byte| byte == b'\n').filter_map(|line| {
+        let colon = memchr::memchr(b':', line)?;
+        Some((&line[..colon], &line[colon + 1..]))
+    });
+    fields.filter(|(name, _)| is_credential_header(name)).collect()
 }
 
 /// Writes the hexadecimal scope and the key into `name`, and returns the number of bytes written.

@@ -130,6 +130,7 @@ pub unsafe extern "C" fn onceflight_http_settle(
 
 /// Like onceflight_http_settle, with the request, which may be NULL. The request is needed to
 /// classify some redirects and RPC responses, and to replay Set-Cookie only to the same client.
+/// If there is no principal, the request's cookies and credential headers protect the response.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_settle_for(
     table: *const onceflight_table,

@@ -37,6 +37,7 @@
 // |-|-|
 // | reply | A response that this module generates, as opposed to the application's. |
 // | principal | The bytes that identify the caller, by default `Authorization`. They are part of a record's name unless the key is unique. |
+// | credentials mark | Digests of a request's cookies and credential headers. Without a principal, they decide who may read the response: see `credentials.rs`. |
 // | client | A browser, identified by its cookies. `Set-Cookie` is replayed only to the same client, except with `old_names`. |
 // | unique key | A random key, such as a UUID. It names its operation without the principal. |
 // | fallback | Another name or fingerprint that a record may have, because an earlier release stored it or the caller's cookies have changed. |
@@ -47,6 +48,7 @@
 // request was executed) and `outcome/settlement.rs` (the results for followers and retries).
 
 mod call;
+pub(crate) mod credentials;
 pub(crate) mod defaults;
 pub(crate) mod headers;
 pub(crate) mod hook;

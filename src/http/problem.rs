@@ -82,7 +82,7 @@ pub enum Problem {
     /// The request was accepted, but its execution ended without a complete response. The client
     /// gets this status.
     NoResponse(StatusCode),
-    /// A request with this unique key was executed, but the server can't confirm that the current
+    /// A request with this key was executed, but the server can't confirm that the current
     /// caller sent it. The response is therefore withheld.
     CarriedOut,
 }

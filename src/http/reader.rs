@@ -5,11 +5,16 @@
 //! mark. That leader *seals* its response and its checkpoint by prefixing them with its own mark.
 //! `hook/unique.rs` lists the result for each caller.
 
+use super::record;
 use crate::store::Response;
 
 /// The prefix of a sealed response or checkpoint. The mark's length and the mark follow it. No
 /// other HTTP record starts with this prefix.
 pub(crate) const SEALED: &[u8] = b"\x02sealed";
+
+/// The prefix of a [`withhold`] result that contains the response. The status and the data follow
+/// it. Such a result is never stored.
+pub(super) const WITHHELD: &[u8] = b"\x03withheld";
 
 /// The length of the payload's part of a fingerprint.
 const PAYLOAD_LEN: usize = 16;
@@ -59,6 +64,26 @@ pub(super) fn split(fingerprint: &[u8]) -> (&[u8], &[u8]) {
 /// Returns the substitute for a response that the caller may not read.
 pub(crate) fn carried_out() -> Response {
     Response::new(409, &[SEALED, &[0]].concat())
+}
+
+/// Returns the substitute for a response whose payload matches the request, but whose reader mark
+/// doesn't.
+///
+/// A reader mark covers the exact cookies, whereas a credentials mark (`credentials.rs`) allows
+/// some changes. If the response has a credentials mark, the substitute therefore contains the
+/// response. It counts as [`carried_out`] for everything except a replay that checks that mark.
+pub(crate) fn withhold(response: &Response) -> Response {
+    let stored = record::read(response.status(), response.data());
+    if !stored.is_ok_and(|stored| stored.credentials_mark().is_some()) {
+        return carried_out();
+    }
+    Response::new(409, &[WITHHELD, &response.status().to_le_bytes(), response.data()].concat())
+}
+
+/// Returns the status and the data of the response inside a result of [`withhold`].
+pub(super) fn open_withheld(data: &[u8]) -> Option<(i32, &[u8])> {
+    let (status, data) = data.strip_prefix(WITHHELD)?.split_first_chunk()?;
+    Some((i32::from_le_bytes(*status), data))
 }
 
 /// Splits a sealed response into its mark and the original response. Returns `None` if the response

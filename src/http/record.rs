@@ -9,13 +9,14 @@
 //! | the rest | the body |
 //!
 //! Numbers are little-endian. Headers keep their order and repetitions, and values are arbitrary
-//! bytes. Trailers are stored as headers with the prefix [`TRAILER`].
+//! bytes. Trailers are stored as headers with the prefix [`TRAILER`]. The last header may be
+//! a credentials mark (see `credentials.rs`).
 
 use http::StatusCode;
 
 use super::headers::{HeaderField, KEEP, find, is_field, valid_status};
 use super::problem::Problem;
-use super::reader::SEALED;
+use super::reader::{SEALED, WITHHELD};
 use crate::response::Response;
 
 const FORMAT: u8 = 1;
@@ -72,7 +73,9 @@ pub(crate) fn read(status: i32, data: &[u8]) -> Result<Stored<'_>, Problem> {
     let (fields, body) = match data {
         NOT_KEPT => return Err(Problem::ResponseNotKept(status)),
         [FORMAT, rest @ ..] => parse(rest).ok_or(Problem::RecordCorrupt)?,
-        _ if data.starts_with(SEALED) => return Err(Problem::CarriedOut),
+        _ if data.starts_with(SEALED) || data.starts_with(WITHHELD) => {
+            return Err(Problem::CarriedOut);
+        }
         _ => return Err(Problem::RecordCorrupt),
     };
     Ok(Stored { status, fields, body })

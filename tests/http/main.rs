@@ -14,6 +14,7 @@
 //! | `handlers` | the handler's view of its request |
 //! | `transactions`, `postgres` | a handler's rows and its request's record in one transaction |
 //! | `unique` | a UUID that several callers send |
+//! | `credentials` | the stored mark of a request without a principal |
 //! | `operators` | finding and evicting a request's record |
 //! | `crash_notes` | the notes that describe a request after a crash |
 //! | `payments` | the payments example, including crashes |
@@ -26,6 +27,7 @@
 mod checkpoints;
 #[cfg(feature = "sqlite")]
 mod crash_notes;
+mod credentials;
 mod handlers;
 #[cfg(feature = "sqlite")]
 mod operators;

@@ -33,6 +33,8 @@ PAGE = ("Content-Type", "text/html; charset=utf-8")
 DOCUMENT = ("Content-Type", "application/problem+json")
 
 KEYS = ("idempotency-key", "x-idempotency-key")
+CREDENTIAL_HEADERS = ("authorization", "api-key", "x-api-key", "x-token", "x-auth-token", "x-access-token")
+"""The headers that the C library compares if a request has no principal."""
 KEEP_HEADER = "onceflight-keep"
 """The header with which an application overrides the verdict. The header is removed from the response, unless the
 client is a onceflight proxy.
@@ -165,17 +167,26 @@ def key_of(field: Field) -> Optional[str]:
     return ",".join(dict.fromkeys(found)) if found else None
 
 
+def credential_lines(field: Field) -> bytes:
+    """Returns a request's credential headers as HTTP/1.1 header lines."""
+    return b"".join(latin(f"{name}: {value}\r\n") for name in CREDENTIAL_HEADERS if (value := field(name)))
+
+
 def to_request(
     method: str, field: Field = no_field, *, scheme: str = "", body_len: int = 0, **fields: Optional[bytes]
 ) -> _native.HttpRequest:
     """Builds the C library's request struct. The path must be percent-decoded. None means that a field is unknown or
     absent.
+
+    The library compares cookies and credential headers only if ``headers`` is given. ``@once`` omits it, because it
+    compares sessions by their content instead.
     """
     request = _native.HttpRequest(_REQUEST_SIZE, method.encode())
     # Behind a proxy that doesn't report the scheme, "http" is unreliable, because the proxy may have terminated TLS.
     is_guessed = scheme == "http" and any(map(field, ("x-forwarded-for", "x-real-ip", "via")))
     request.scheme = latin(field("x-forwarded-proto") or ("" if is_guessed else scheme)) or None
     request.body_len, request.path_is_decoded = body_len, True
+    request.checks_reader = "headers" not in fields
     request.is_from_proxy = field(ATTEMPT) is not None
     for name in "accept", "origin", "cookie", "content_encoding", "content_type":
         fields.setdefault(name, latin(field(name.replace("_", "-")) or "") or None)

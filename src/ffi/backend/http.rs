@@ -16,7 +16,7 @@ use crate::ffi::http_name::HttpName;
 use crate::ffi::request::ParsedRequest;
 use crate::http::hook::{HttpHook, UniqueKey};
 use crate::http::legacy::Fallbacks;
-use crate::http::reader::{ReaderMatch, carried_out, compare, is_verified};
+use crate::http::reader::{ReaderMatch, carried_out, compare, is_verified, withhold};
 use crate::http::request::host::MAX_HOST_LEN;
 use crate::http::request::{MAX_NOTE_LEN, key};
 use crate::idempotency::internal::ClaimRequest;
@@ -149,8 +149,15 @@ impl MemoryBackend {
                     next => Ok(next),
                 };
             }
-            ReaderMatch::Unsure { .. } if is_done => {
-                return Ok(BeginState::Ready(BeginOutcome::Replayed(carried_out())));
+            ReaderMatch::Unsure { is_same_payload } if is_done => {
+                let response = if is_same_payload { self.table.get(query) } else { Ok(None) };
+                // Another request may have replaced the record since its fingerprint was read.
+                let is_unchanged = self.table.fingerprint_of(query) == Some((stored, true));
+                let substitute = match response {
+                    Ok(Some(response)) if is_unchanged => withhold(&response),
+                    _ => carried_out(),
+                };
+                return Ok(BeginState::Ready(BeginOutcome::Replayed(substitute)));
             }
             ReaderMatch::Unsure { is_same_payload } => {
                 let to = if is_same_payload { own_fingerprint } else { &stored };

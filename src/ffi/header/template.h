@@ -329,7 +329,7 @@ struct onceflight_http_name;
 /// The initializer of an onceflight_http_request.
 #define ONCEFLIGHT_HTTP_REQUEST_INIT \
     { sizeof(onceflight_http_request), NULL, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, \
-      0, NULL, 0, NULL, NULL, 0, NULL, 0, NULL, 0, 0, NULL, 0, NULL, 0, 0, 0 }
+      0, NULL, 0, NULL, NULL, 0, NULL, 0, NULL, 0, 0, NULL, 0, NULL, 0, 0, 0, NULL, 0, 0 }
 
 %items ONCEFLIGHT_HTTP_USUAL ONCEFLIGHT_HTTP_OFF ONCEFLIGHT_HTTP_OPTIONAL ONCEFLIGHT_HTTP_REQUIRED
 %items onceflight_http_requirement onceflight_http_check onceflight_http_check_for

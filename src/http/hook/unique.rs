@@ -10,7 +10,7 @@
 //! | the record | another caller |
 //! |-|-|
 //! | belongs to a verified user, and this is another verified user | continues with a separate record, whose name includes the caller |
-//! | has a response | learns that the request was carried out, whatever its payload is |
+//! | has a response | learns that the request was carried out, whatever its payload is. With the same payload, a credentials mark may still admit it (`reader::withhold`) |
 //! | is in progress | waits |
 //! | allows another attempt, and has a checkpoint | learns that the outcome is unknown, because a checkpoint is private to its caller |
 //! | allows another attempt, and has no checkpoint | leads with the record's fingerprint, and *seals* its response and checkpoint with its own mark |
@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use super::lead::HttpLead;
 use crate::error::{Error, ErrorKind};
 use crate::http::legacy::{CopyClaim, CopyOutcome, Fallbacks};
-use crate::http::reader::{ReaderMatch, carried_out, compare, open, split, unseal};
+use crate::http::reader::{self, ReaderMatch, carried_out, compare, open, split, unseal};
 use crate::http::record::is_undecided;
 use crate::idempotency::internal::{ClaimRequest, RecordWriter, retention};
 use crate::store::{
@@ -157,7 +157,12 @@ impl<'a> UniqueClaim<'a> {
         Ok(match (&record.response, record.state) {
             _ if reader_match == ReaderMatch::Same => Claimed::Mismatch,
             (Some(response), _) => {
-                withhold(&unseal(response).map_or_else(|| response.clone(), |it| it.1))
+                let response = unseal(response).map_or_else(|| response.clone(), |it| it.1);
+                if is_undecided(&response) {
+                    Claimed::Unknown
+                } else {
+                    Claimed::Completed(carried_out())
+                }
             }
             (None, RecordState::InProgress) if is_lost && !claim.take_over => Claimed::Unknown,
             // The store doesn't notify a caller whose fingerprint differs from the record's.
@@ -219,9 +224,13 @@ fn reader_of(record: &Record) -> Vec<u8> {
     [payload, sealed.map_or(mark, |(mark, _)| mark)].concat()
 }
 
-/// Returns the result for a caller that may not read this response.
+/// Returns the result for a caller with the same payload and another reader mark.
 fn withhold(response: &Response) -> Claimed {
-    if is_undecided(response) { Claimed::Unknown } else { Claimed::Completed(carried_out()) }
+    if is_undecided(response) {
+        Claimed::Unknown
+    } else {
+        Claimed::Completed(reader::withhold(response))
+    }
 }
 
 /// Merges two grants, so that the result includes the attempts that an earlier release made under

@@ -16,6 +16,10 @@
 //! the access check. Another verified user gets its own record, and any other caller gets 409
 //! `carried-out` instead of the response. `../hook/unique.rs` covers records that have no response
 //! yet.
+//!
+//! Without a principal, the response also has a credentials mark, which takes precedence: see
+//! `../credentials.rs`. The reader mark can't take its place, because other releases must compute
+//! the same fingerprint.
 
 use super::OwnName;
 use crate::fingerprint::Fingerprint;

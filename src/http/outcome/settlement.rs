@@ -49,7 +49,7 @@ use super::verdict::Verdict;
 use super::{AppResponse, Content, OnDoubt};
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
-use crate::http::headers::KEEP;
+use crate::http::headers::{KEEP, REPLAYED};
 use crate::http::problem::Problem;
 use crate::http::record::{self, CLIENT_HEADER, NOT_KEPT, TRAILER};
 use crate::http::request::{Recipient, RequestSummary};
@@ -109,7 +109,7 @@ impl Rules {
             Ending::StoreRejection => {
                 (Problem::OutcomeUnknown.status(), Some(self.unknown_record()))
             }
-            _ => (response.status, self.record(response)),
+            _ => (response.status, self.record(response, verdict.keep)),
         };
         let in_doubt = response.request.filter(|_| verdict.keep == Keep::MayHaveHappened);
         let failure = in_doubt.map(RequestSummary::to_string);
@@ -120,15 +120,19 @@ impl Rules {
     }
 
     /// Encodes a response for its record. Returns `None` if the response is incomplete.
-    pub fn record(&self, response: &AppResponse<'_>) -> Option<Vec<u8>> {
+    pub fn record(&self, response: &AppResponse<'_>, keep: Keep) -> Option<Vec<u8>> {
         let Content::Whole { body, trailers } = response.content else { return None };
         let client = response.request.and_then(|request| request.client);
         let mark = response.header("set-cookie").and_then(|_| self.client_mark(client));
         let mark = mark.as_ref().map(|mark| (CLIENT_HEADER.as_bytes(), mark.as_bytes()));
+        let credentials = response.request.and_then(|request| request.credentials.as_ref());
+        let readers =
+            credentials.map(|initial| self.credentials_mark(initial, response.headers, keep));
+        let readers = readers.as_ref().map(|value| (REPLAYED.as_bytes(), value.as_bytes()));
         let names: Vec<_> = trailers.iter().map(|it| [TRAILER.as_bytes(), it.0].concat()).collect();
         let trailers = names.iter().zip(trailers).map(|(name, &(_, value))| (&name[..], value));
         let headers = response.headers.iter().copied().filter(|(name, _)| !self.strips(name));
-        Some(record::write(headers.chain(trailers).chain(mark), body))
+        Some(record::write(headers.chain(trailers).chain(mark).chain(readers), body))
     }
 
     /// Returns whether a header is left out of the record, because it is specific to one connection

@@ -13,8 +13,10 @@ use http::{Method, Response, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::Value;
 
+use super::credentials::Credentials;
 use super::headers::{HeaderField, KEEP, REPLAYED, find, is_cors_header, is_field, to_map};
 use super::problem::Problem;
+use super::reader::open_withheld;
 use super::record::{self, CLIENT_HEADER};
 use super::request::{Format, Recipient};
 use super::rules::Rules;
@@ -37,14 +39,18 @@ pub(crate) struct Reply<'k> {
 
 impl Rules {
     /// Returns the reply to a request whose key has this record. `client` identifies the requesting
-    /// client by its cookies: see `request/cookies.rs`.
+    /// client by its cookies: see `request/cookies.rs`. Without `credentials`, the response's
+    /// credentials mark isn't checked.
     pub fn replay<'k>(
         &self,
         to: &Recipient,
         client: Option<Fingerprint>,
+        credentials: Option<&Credentials>,
         method: &Method,
         (status, data): (i32, &'k [u8]),
     ) -> Reply<'k> {
+        let withheld = credentials.and_then(|_| open_withheld(data));
+        let (status, data) = withheld.unwrap_or((status, data));
         let stored = match record::read(status, data) {
             Ok(stored) if stored.is_undecided() => {
                 return self.refusal(to, &Problem::OutcomeUnknown);
@@ -55,6 +61,11 @@ impl Rules {
             Ok(stored) => stored,
             Err(problem) => return self.refusal(to, &problem),
         };
+        if let Some(credentials) = credentials
+            && let Err(problem) = self.check_credentials(credentials, &stored)
+        {
+            return self.refusal(to, &problem);
+        }
         let is_client = |mark| client.is_some_and(|client| client.to_string().as_bytes() == mark);
         let is_first_client = find(&stored.fields, CLIENT_HEADER).is_none_or(is_client);
         let granted = find(&stored.fields, "access-control-allow-origin");

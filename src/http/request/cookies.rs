@@ -1,6 +1,8 @@
 //! Identifies a client by its cookies, so that a stored `Set-Cookie` is replayed only to that
 //! client. The principal, which by default is the `Authorization` header, doesn't identify a client
 //! well enough. Guests have no principal, and a late retry must not log a caller in again.
+//!
+//! This file also parses cookies for `../credentials.rs`, and lists those that identify no user.
 
 use crate::fingerprint::Fingerprint;
 
@@ -10,6 +12,51 @@ const ANALYTICS: [&str; 25] = [
     "_ga", "_ga_*", "_gid", "_gat", "_gat_*", "_gcl_*", "_gac_*", "__utm*", "_fbp", "_fbc",
     "_pk_*", "_hj*", "_clck", "_clsk", "_uet*", "_tt_*", "_ttp", "_pin_*", "_scid*", "_rdt_*",
     "_li_*", "__hstc", "__hssc", "__hssrc", "ajs_*",
+];
+
+/// Cookies that load balancers and CDNs set for themselves. `AWSELBAuthSessionCookie` isn't listed,
+/// because it identifies a logged-in user.
+pub(crate) const GATEWAY_COOKIES: [&str; 15] = [
+    "AWSALB",
+    "AWSALBCORS",
+    "AWSALBTG",
+    "AWSALBTGCORS",
+    "AWSALBAPP-*",
+    "AWSELB",
+    "AWSELBCORS",
+    "ARRAffinity*",
+    "ApplicationGatewayAffinity*",
+    "ASLBSA*",
+    "GCLB",
+    "__cf_bm",
+    "__cflb",
+    "_cfuvid",
+    "cf_clearance",
+];
+
+/// Analytics cookies that `WooCommerce` sets for every visitor.
+pub(crate) const SHOP_COOKIES: [&str; 3] = ["sbjs_*", "tk_ai", "tk_qs"];
+
+/// Further cookies of load balancers and anti-bot services. Only [`may_identify_user`] ignores
+/// them, because the proxy derives the names of stored records from the lists above.
+const OTHER_GATEWAY_COOKIES: [&str; 17] = [
+    "BIGipServer*",
+    "INGRESSCOOKIE",
+    "SERVERID",
+    "_abck",
+    "ak_bmsc",
+    "bm_mi",
+    "bm_sv",
+    "bm_sz",
+    "aws-waf-token",
+    "datadome",
+    "incap_ses_*",
+    "nlbi_*",
+    "visid_incap_*",
+    "_px2",
+    "_px3",
+    "_pxhd",
+    "_pxvid",
 ];
 
 /// Returns whether a cookie is only for analytics. `_ga_session` doesn't count, because it is the
@@ -24,6 +71,42 @@ pub(crate) fn is_one_of(name: &str, names: &[impl AsRef<str>]) -> bool {
         Some(prefix) => name.starts_with(prefix),
         None => name == known.as_ref(),
     })
+}
+
+/// Returns whether a cookie may belong to a login. Empty cookies can't, nor can the cookies of
+/// analytics, load balancers and anti-bot services.
+pub(crate) fn may_identify_user(name: &[u8], value: &[u8]) -> bool {
+    let is_ignored = |name: &str| {
+        is_analytics(name)
+            || is_one_of(name, &SHOP_COOKIES)
+            || is_one_of(name, &GATEWAY_COOKIES)
+            || is_one_of(name, &OTHER_GATEWAY_COOKIES)
+    };
+    !value.is_empty() && !str::from_utf8(name).is_ok_and(is_ignored)
+}
+
+/// Splits `name=value`. As in browsers, a pair without `=` is a value with an empty name.
+pub(crate) fn split_pair(pair: &[u8]) -> (&[u8], &[u8]) {
+    match memchr::memchr(b'=', pair) {
+        Some(at) => (pair[..at].trim_ascii(), pair[at + 1..].trim_ascii()),
+        None => (b"", pair.trim_ascii()),
+    }
+}
+
+/// Returns the name and the value in a `Set-Cookie` header. The value is empty if the header
+/// deletes the cookie, by a `Max-Age` that isn't positive or by an expiry date in 1970.
+pub(crate) fn parse_set_cookie(line: &[u8]) -> (&[u8], &[u8]) {
+    let mut parts = line.split(|&byte| byte == b';').map(split_pair);
+    let (name, value) = parts.next().unwrap_or_default();
+    let attribute = |wanted: &[u8]| {
+        let (_, text) = parts.clone().find(|(name, _)| name.eq_ignore_ascii_case(wanted))?;
+        str::from_utf8(text).ok()
+    };
+    let is_deleted = match attribute(b"max-age").and_then(|text| text.parse::<i64>().ok()) {
+        Some(seconds) => seconds <= 0,
+        None => attribute(b"expires").is_some_and(|date| date.contains("1970")),
+    };
+    (name, if is_deleted { b"" } else { value })
 }
 
 /// Identifies a client by its `Cookie` header. Returns `None` if the client sent no cookies other

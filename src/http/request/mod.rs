@@ -19,6 +19,8 @@ pub(crate) use self::recipient::{Recipient, is_from_proxy, remove_keep_header};
 
 use self::host::{first_entry, normalize};
 use super::call::HttpCall;
+use super::credentials::{Credentials, is_credential_header};
+use super::headers::HeaderField;
 use super::payload;
 use super::rules::Rules;
 use crate::fingerprint::Fingerprint;
@@ -42,6 +44,9 @@ pub(crate) struct ReceivedRequest<'a> {
     /// See [`Caller`].
     pub caller: Option<&'a Caller>,
     pub cookies: Cow<'a, [u8]>,
+    pub credential_headers: Vec<HeaderField<'a>>,
+    /// Whether the server itself decides who may read a response that has no principal.
+    pub checks_reader: bool,
     /// The body's content type. It is `None` if `payload` isn't the body but the result of a custom
     /// function.
     pub content_type: Option<&'a [u8]>,
@@ -86,6 +91,8 @@ pub(crate) struct RequestSummary {
     pub query: Vec<u8>,
     /// The client's identity, or `None` if the client sent no cookies other than analytics cookies.
     pub client: Option<Fingerprint>,
+    /// See [`Rules::credentials`].
+    pub credentials: Option<Credentials>,
     /// The verified user, or empty if there is none.
     pub user: Vec<u8>,
     pub call: HttpCall,
@@ -150,6 +157,7 @@ impl Rules {
             path: received.decoded_path().into_owned(),
             query: received.query.unwrap_or_default().to_vec(),
             client: cookies::client(&self.secret, &received.cookies),
+            credentials: self.credentials(received),
             user: received.user().to_vec(),
             call: self.call(received).unwrap_or(HttpCall::Plain),
             recipient: received.recipient.clone(),
@@ -206,6 +214,12 @@ impl Rules {
             is_verified: self.is_verified,
             caller: request.extensions().get(),
             cookies: cookies_of(headers),
+            credential_headers: headers
+                .iter()
+                .map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()))
+                .filter(|(name, _)| is_credential_header(name))
+                .collect(),
+            checks_reader: false,
             content_type: match custom_payload {
                 Some(_) => None,
                 None => Some(header(CONTENT_TYPE).unwrap_or_default()),

@@ -105,6 +105,9 @@ impl Builder {
     /// a retry with the same credentials gets the response. A retry with other credentials gets
     /// [`CarriedOut`](crate::http::Problem::CarriedOut) if its key is [unique](Self::unique_keys),
     /// and is otherwise executed again.
+    ///
+    /// Guests share their keys. A guest's response is replayed only to a retry with the same
+    /// cookies and credential headers, such as `X-API-Key`. `docs/http.md` lists those headers.
     pub fn principal(
         mut self,
         principal: impl Fn(&HeaderMap) -> Vec<u8> + Send + Sync + 'static,
@@ -149,7 +152,7 @@ impl Builder {
     }
 
     /// Sets the principal of an anonymous caller, which is empty by default. This is for the
-    /// `onceflight` proxy.
+    /// `onceflight` proxy, whose own cookie rules then replace the credentials mark.
     #[doc(hidden)]
     pub fn nobody(self, principal: Vec<u8>) -> Self {
         self.with(|rules| rules.anonymous_principal = principal)

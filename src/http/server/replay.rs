@@ -4,10 +4,9 @@ use http::{HeaderMap, HeaderValue, Method, Response};
 
 use super::{Idempotency, Keyed};
 use crate::error::{Error, ErrorKind};
-use crate::fingerprint::Fingerprint;
 use crate::http::headers::KEEP;
 use crate::http::problem::Problem;
-use crate::http::request::Recipient;
+use crate::http::request::{Recipient, RequestSummary};
 use crate::response::Response as StoredResponse;
 
 impl Idempotency {
@@ -44,30 +43,37 @@ impl Idempotency {
     }
 
     /// Like [`replay_for`](Self::replay_for), but without the request. The result therefore has no
-    /// `Set-Cookie`.
+    /// `Set-Cookie`, and **the retry's cookies and credential headers aren't checked**.
     pub fn replay_to(&self, method: &Method, stored: &StoredResponse) -> Response<Vec<u8>> {
-        self.replay_with(&Recipient::default(), None, method, stored)
+        self.replay_with(None, method, stored)
     }
 
     /// Returns the stored response for a retry, with `Idempotent-Replayed: true`. It has
     /// `Set-Cookie` only if the retry has the cookies of the first request.
+    ///
+    /// A retry without a principal gets [`CarriedOut`](Problem::CarriedOut) instead if its cookies
+    /// or credential headers differ from those of the first request.
     pub fn replay_for(
         &self,
         keyed: &Keyed,
         method: &Method,
         stored: &StoredResponse,
     ) -> Response<Vec<u8>> {
-        self.replay_with(&keyed.request.recipient, keyed.request.client, method, stored)
+        self.replay_with(Some(&keyed.request), method, stored)
     }
 
     fn replay_with(
         &self,
-        to: &Recipient,
-        client: Option<Fingerprint>,
+        request: Option<&RequestSummary>,
         method: &Method,
         stored: &StoredResponse,
     ) -> Response<Vec<u8>> {
-        let reply = self.rules.replay(to, client, method, (stored.status(), stored.data()));
+        let default_recipient = Recipient::default();
+        let to = request.map_or(&default_recipient, |request| &request.recipient);
+        let client = request.and_then(|request| request.client);
+        let credentials = request.and_then(|request| request.credentials.as_ref());
+        let reply =
+            self.rules.replay(to, client, credentials, method, (stored.status(), stored.data()));
         let is_unknown = reply.problem == Some(Problem::OutcomeUnknown);
         let mut response = reply.into_response();
         if is_unknown {

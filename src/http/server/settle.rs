@@ -30,7 +30,8 @@ impl Idempotency {
     }
 
     /// Like [`settle_for`](Self::settle_for), but without the request. A redirect is then
-    /// classified by its status alone, and a replay has no `Set-Cookie`.
+    /// classified by its status alone, and a replay has no `Set-Cookie`. The request's cookies and
+    /// credential headers aren't recorded, so only its principal protects the response.
     ///
     /// # Errors
     /// Those of [`settle_for`](Self::settle_for).
@@ -72,8 +73,10 @@ impl Idempotency {
     /// Converts a response to its stored form, for use when you settle a lead yourself. A replay of
     /// that form has no `Set-Cookie`.
     pub fn keep(&self, response: &Response<Vec<u8>>) -> StoredResponse {
-        let data = self
-            .with_app_response(None, response, whole_content(response), |it| self.rules.record(it));
+        let data =
+            self.with_app_response(None, response, whole_content(response), |app_response| {
+                self.rules.record(app_response, Keep::Response)
+            });
         StoredResponse::new(response.status().as_u16().into(), &data.unwrap_or_default())
     }
 

@@ -31,8 +31,7 @@ what it answers itself), `required` (a POST needs a key), `keyless_put` (a PUT o
 `repeats` (what may have happened is executed again, unless an
 option says otherwise), `shares_failures` (requests that wait get an answer that isn't kept), `any_case` (a UUID
 in other letters gets its answer), `any_header` (a handler can
-answer with every header), `any_cookies` (a caller without credentials gets the replay of a key that isn't a UUID, even if
-its cookies have changed).
+answer with every header), `credentials_mark` (without a principal, the library compares cookies and credential headers).
 
 A binding may say that it lacks `repetitions`. That leaves out the cases and values that only repeat a rule of the
 library, which its own server is tested for.
@@ -54,6 +53,7 @@ class Target:
     """A kind of server: a command, and how it takes options."""
 
     lacks = frozenset()
+    any_cookies = False  # whether cookies other than the one that it is told of make no difference
 
     def __init__(self, command, lacks=frozenset()):
         self.command = command
@@ -77,8 +77,10 @@ class Proxy(Target):
 
     lacks = frozenset(
         "docs retry_after_ms max_request strip keep payload_field disabled"
-        " panics checkpoints endless_lease".split()
+        " panics checkpoints endless_lease credentials_mark".split()
     )
+
+    any_cookies = True
 
     def told(self, options):
         # Here the callers are told apart by Authorization, and no cookie says who they are.

@@ -53,7 +53,7 @@ class Outcomes(Case):
         for cookies, session in [("cart=7", "session=1"), ("_ga=2; cart=7", "session=1"), ("cart=8", ""), ("", "")]:
             with self.subTest(cookies=cookies):
                 again = post(cookies)
-                if session or self.has("any_cookies"):
+                if session or self.world.target.any_cookies:
                     self.told(again, replayed=True, body=b"execution 1")
                 else:
                     self.problem(again, 409, "carried-out")

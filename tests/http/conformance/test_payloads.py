@@ -44,7 +44,7 @@ class Payloads(Case):
         self.executed(2)
 
     @needs("shared")
-    def test_what_was_kept_with_such_a_field_is_found(self):
+    def test_record_is_found_after_a_field_becomes_ignored(self):
         """This happens after an upgrade that ignores more fields."""
         first = self.form("tea=3&sent_at=1")
         self.replays(self.form("tea=3&sent_at=1", at=self.server(ignore_fields=["sent_at"])), first)

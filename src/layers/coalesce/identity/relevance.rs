@@ -6,7 +6,7 @@ use ::http::{HeaderMap, HeaderName};
 
 use super::Identity;
 use super::aspects::Aspects;
-use crate::http::request::cookies::{is_analytics, is_one_of};
+use crate::http::request::cookies::{GATEWAY_COOKIES, SHOP_COOKIES, is_analytics, is_one_of};
 
 /// Analytics parameters, which distinguish visitors rather than pages.
 const ANALYTICS_PARAMETERS: [&str; 26] = [
@@ -37,29 +37,6 @@ const ANALYTICS_PARAMETERS: [&str; 26] = [
     "pk_keyword",
     "pk_kwd",
 ];
-
-/// Cookies that load balancers and CDNs set for themselves. `AWSELBAuthSessionCookie` isn't listed,
-/// because it identifies a logged-in user.
-const GATEWAY_COOKIES: [&str; 15] = [
-    "AWSALB",
-    "AWSALBCORS",
-    "AWSALBTG",
-    "AWSALBTGCORS",
-    "AWSALBAPP-*",
-    "AWSELB",
-    "AWSELBCORS",
-    "ARRAffinity*",
-    "ApplicationGatewayAffinity*",
-    "ASLBSA*",
-    "GCLB",
-    "__cf_bm",
-    "__cflb",
-    "_cfuvid",
-    "cf_clearance",
-];
-
-/// Analytics cookies that `WooCommerce` sets for every visitor.
-const SHOP_COOKIES: [&str; 3] = ["sbjs_*", "tk_ai", "tk_qs"];
 
 /// Consent cookies. They often change the page, so they are compared except on public pages.
 const CONSENT_COOKIES: [&str; 17] = [

@@ -1,0 +1,168 @@
+//! Decides who may read the response to a request that has no principal.
+//!
+//! Such a request may still come from a logged-in user, whose login only the application
+//! recognises. Its response is therefore stored with a *credentials mark*, which has up to two
+//! digests of the request's cookies and credential headers: one for the cookies as they arrived,
+//! and one for the cookies as the response left them. Only a request with one of those digests gets
+//! the response. A response without a mark, such as one that an earlier release stored, is replayed
+//! to every request that finds it.
+//!
+//! The mark isn't part of the record's name or fingerprint. Other credentials therefore find the
+//! same record, and never cause a second execution.
+//!
+//! The mark is the last stored header. It is named `Idempotent-Replayed`, because all earlier
+//! releases overwrite that header in a replay, and so never send the digests to a client. Its value
+//! is [`PREFIX`], one of [`OUTCOMES`], and the digests, separated by spaces.
+
+use std::collections::BTreeSet;
+
+use super::headers::{HeaderField, REPLAYED};
+use super::problem::Problem;
+use super::record::Stored;
+use super::request::{ReceivedRequest, cookies};
+use super::rules::{Keep, Rules};
+use crate::fingerprint::{Fingerprint, Fingerprinter};
+
+/// The headers that carry credentials. The HTTP clients have the same list, and all of them are
+/// tested against `tests/vectors/clients.txt`.
+const CREDENTIAL_HEADERS: [&str; 6] =
+    ["authorization", "api-key", "x-api-key", "x-token", "x-auth-token", "x-access-token"];
+
+const PREFIX: &str = "credentials ";
+
+/// The word for each outcome in a mark, and the rejection for other callers. A response that isn't
+/// stored still reaches the leader's followers. They must not be told that such a request was
+/// carried out.
+const OUTCOMES: [(Keep, &str, Problem); 3] = [
+    (Keep::Response, "executed", Problem::CarriedOut),
+    (Keep::NothingHappened, "rejected", Problem::InProgress),
+    (Keep::MayHaveHappened, "unknown", Problem::OutcomeUnknown),
+];
+
+type Hash = [u8; 16];
+
+/// The cookies and credential headers of a request. They are hashed, so that `Debug` output doesn't
+/// reveal them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Credentials {
+    /// The name and the value of each cookie that may identify a user.
+    cookies: BTreeSet<(Hash, Hash)>,
+    /// `None` if the request has no credential header.
+    headers: Option<Fingerprint>,
+}
+
+impl Rules {
+    /// Returns a request's credentials, or `None` if its principal or its server decides who may
+    /// read the response.
+    pub fn credentials(&self, received: &ReceivedRequest<'_>) -> Option<Credentials> {
+        // The proxy has its own rules for cookies. No other server supplies a `Caller` or a
+        // principal for anonymous callers.
+        let is_proxy = received.caller.is_some() || !self.anonymous_principal.is_empty();
+        if is_proxy || received.checks_reader || !received.principal.is_empty() {
+            return None;
+        }
+        let pairs = received.cookies.split(|&byte| byte == b';').map(cookies::split_pair);
+        let cookies = pairs
+            .filter(|&(name, value)| cookies::may_identify_user(name, value))
+            .map(|(name, value)| (self.hash(name), self.hash(value)))
+            .collect();
+        Some(Credentials { cookies, headers: self.hash_headers(&received.credential_headers) })
+    }
+
+    /// Returns the value of the mark for a response with these headers.
+    pub(super) fn credentials_mark(
+        &self,
+        credentials: &Credentials,
+        response: &[HeaderField<'_>],
+        keep: Keep,
+    ) -> String {
+        let outcome = OUTCOMES.iter().find(|(known, ..)| *known == keep).map_or("", |row| row.1);
+        let mark = format!("{PREFIX}{outcome} {}", self.digest(credentials));
+        let updated = self.after_response(credentials, response);
+        // If a response deletes the last cookie, as a logout does, its client can no longer be
+        // distinguished from a stranger.
+        let is_anonymous = updated.cookies.is_empty() && updated.headers.is_none();
+        if is_anonymous || updated == *credentials {
+            return mark;
+        }
+        format!("{mark} {}", self.digest(&updated))
+    }
+
+    /// Returns the rejection for a request whose credentials don't match the response's mark.
+    pub(super) fn check_credentials(
+        &self,
+        credentials: &Credentials,
+        stored: &Stored<'_>,
+    ) -> Result<(), Problem> {
+        let Some(mark) = stored.credentials_mark() else { return Ok(()) };
+        let mut words = mark.split(' ');
+        let outcome = words.next();
+        let own_digest = self.digest(credentials).to_string();
+        if words.any(|digest| digest == own_digest) {
+            return Ok(());
+        }
+        let row = OUTCOMES.into_iter().find(|(_, word, _)| Some(*word) == outcome);
+        Err(row.map_or(Problem::CarriedOut, |(.., problem)| problem))
+    }
+
+    /// Returns the credentials that a client sends after it has stored a response's cookies.
+    fn after_response(
+        &self,
+        credentials: &Credentials,
+        response: &[HeaderField<'_>],
+    ) -> Credentials {
+        let mut updated = credentials.clone();
+        let lines = response.iter().filter(|(name, _)| name.eq_ignore_ascii_case(b"set-cookie"));
+        for (_, line) in lines {
+            let (name, value) = cookies::parse_set_cookie(line);
+            let name_hash = self.hash(name);
+            updated.cookies.retain(|(other, _)| *other != name_hash);
+            if cookies::may_identify_user(name, value) {
+                updated.cookies.insert((name_hash, self.hash(value)));
+            }
+        }
+        updated
+    }
+
+    /// Hashes the credential headers. Their values are split at commas, because servers join
+    /// repeated headers in different ways.
+    fn hash_headers(&self, headers: &[HeaderField<'_>]) -> Option<Fingerprint> {
+        let mut hasher = None;
+        for wanted in CREDENTIAL_HEADERS.map(str::as_bytes) {
+            let lines = headers.iter().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
+            let values = lines.flat_map(|(_, line)| line.split(|&byte| byte == b','));
+            for value in values.map(<[u8]>::trim_ascii).filter(|value| !value.is_empty()) {
+                let hasher = hasher.get_or_insert_with(|| Fingerprinter::keyed(&self.secret));
+                hasher.field(wanted).field(value);
+            }
+        }
+        hasher.map(|hasher| hasher.finish())
+    }
+
+    fn digest(&self, credentials: &Credentials) -> Fingerprint {
+        let mut hasher = Fingerprinter::keyed(&self.secret);
+        hasher.field(b"credentials");
+        hasher.field(credentials.headers.as_ref().map_or(&[][..], |hash| hash.as_bytes()));
+        for (name, value) in &credentials.cookies {
+            hasher.field(name).field(value);
+        }
+        hasher.finish()
+    }
+
+    fn hash(&self, bytes: &[u8]) -> Hash {
+        *Fingerprint::keyed(&self.secret, [bytes]).as_bytes()
+    }
+}
+
+impl Stored<'_> {
+    /// Returns the response's mark without its prefix, or `None` if the response has no mark.
+    pub fn credentials_mark(&self) -> Option<&str> {
+        let (_, value) = self.fields.last().filter(|(name, _)| *name == REPLAYED.as_bytes())?;
+        str::from_utf8(value).ok()?.strip_prefix(PREFIX)
+    }
+}
+
+/// Returns whether a header is one of [`CREDENTIAL_HEADERS`].
+pub(crate) fn is_credential_header(name: &[u8]) -> bool {
+    CREDENTIAL_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+}

@@ -1,0 +1,90 @@
+"""Without a principal, a response is replayed only to the same cookies and credential headers."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+
+from case import Answer, Case
+
+from client import Reply
+
+VECTORS = Path(__file__).resolve().parents[2] / "vectors" / "clients.txt"
+LINES = [line.split() for line in VECTORS.read_text().splitlines()]
+# Authorization is the default principal of every server under test.
+HEADERS = [line[1] for line in LINES if line[:1] == ["credential"] and line[1] != "Authorization"]
+
+
+class Credentials(Case):
+    def setUp(self) -> None:
+        super().setUp()
+        self.skip_without("credentials_mark")
+
+    def each_kind_of_key(self, *set_cookies: bytes) -> Iterator[None]:
+        """Runs a loop's body with an ordinary key and with a UUID, and checks that each is executed once."""
+        for self.key in "order-7", str(uuid.uuid4()):
+            self.path = f"/credentials/{uuid.uuid4().hex}"
+            self.origin.answers(self.path, Answer(headers=[(b"set-cookie", line) for line in set_cookies]))
+            yield
+            self.executed(1)
+
+    def order(self, cookies: str = "", *headers: tuple[str, str]) -> Reply:
+        reply: Reply = self.post(headers=[("Cookie", cookies), *headers] if cookies else headers)
+        return reply
+
+    def is_replayed(self, reply: Reply) -> None:
+        self.told(reply, replayed=True, body=b"execution 1")
+        self.assertEqual([value for name, value in reply.fields if name.lower() == b"idempotent-replayed"], [b"true"])
+
+    def is_withheld(self, reply: Reply) -> None:
+        self.problem(reply, 409, "carried-out")
+
+    def test_each_credential_header_is_compared(self) -> None:
+        self.assertEqual(len(HEADERS), 5)
+        for name in HEADERS:
+            for _ in self.each_kind_of_key():
+                self.told(self.order("", (name, "ada")))
+                self.is_withheld(self.order("", (name, "bob")))
+                self.is_withheld(self.order())
+                self.is_replayed(self.order("", (name.lower(), "ada"), ("X-Captcha-Token", "2")))
+
+    def test_cookies_and_headers_must_both_match(self) -> None:
+        for _ in self.each_kind_of_key():
+            self.told(self.order("sid=ada", ("X-Token", "1")))
+            self.is_withheld(self.order("sid=bob", ("X-Token", "1")))
+            self.is_withheld(self.order("sid=ada", ("X-Token", "2")))
+            self.is_withheld(self.order("sid=ada", ("X-API-Key", "1")))
+            self.is_replayed(self.order("sid=ada", ("X-Token", "1")))
+
+    def test_client_without_credentials_gets_its_replay(self) -> None:
+        for _ in self.each_kind_of_key():
+            self.told(self.order())
+            self.is_withheld(self.order("sid=bob"))
+            self.is_replayed(self.order())
+
+    def test_cookies_of_analytics_and_gateways_are_ignored(self) -> None:
+        for _ in self.each_kind_of_key():
+            self.told(self.order("sid=ada; _ga=1; AWSALB=1; __cf_bm=1"))
+            self.is_replayed(self.order("AWSALB=2; datadome=2; sid=ada; _ga=2"))
+            self.is_withheld(self.order("sid=bob; _ga=1; AWSALB=1; __cf_bm=1"))
+
+    def test_cookies_are_accepted_as_the_response_left_them(self) -> None:
+        set_cookies = b"sid=new; Path=/", b"cart=gone; Max-Age=0", b"step=gone; expires=Thu, 01 Jan 1970 00:00:00 GMT"
+        for _ in self.each_kind_of_key(*set_cookies):
+            self.told(self.order("sid=old; cart=7; step=3; lang=en"))
+            self.is_replayed(self.order("sid=old; cart=7; step=3; lang=en"))
+            self.is_replayed(self.order("lang=en; sid=new"))
+            self.is_withheld(self.order("lang=en"))
+            self.is_withheld(self.order("lang=en; sid=bob"))
+
+    def test_deleting_the_last_cookie_does_not_admit_strangers(self) -> None:
+        for _ in self.each_kind_of_key(b"sid=; Max-Age=0"):
+            self.told(self.order("sid=ada"))
+            self.is_withheld(self.order())
+            self.is_replayed(self.order("sid=ada"))
+
+    def test_only_one_concurrent_caller_gets_the_response(self) -> None:
+        for _ in self.each_kind_of_key():
+            replies = self.at_once(4, lambda number: self.order("", ("X-API-Key", str(number))))
+            self.assertEqual(sorted(reply.status for reply in replies), [201, 409, 409, 409])

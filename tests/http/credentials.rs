@@ -1,0 +1,126 @@
+//! Tests the stored form of a credentials mark, and its effect on followers.
+//! `conformance/test_credentials.py` covers which retries get a replay.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use http::{Method, Request, Response};
+use onceflight::IdempotencyTable;
+use onceflight::http::{Builder, Idempotency};
+use onceflight::idempotency::Begin;
+use onceflight::store::MemoryStore;
+
+use crate::support::response_with;
+use crate::unique::{KEY, order, outcome};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn server(rules: Builder) -> Idempotency {
+    rules.wait(PATIENCE).over(IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap())
+}
+
+fn order_with(key: &str, header: &'static str, value: &str) -> Request<&'static str> {
+    let mut request = order(key, "");
+    request.headers_mut().insert(header, value.parse().unwrap());
+    request
+}
+
+fn send(server: &Idempotency, request: Request<&'static str>) -> String {
+    outcome(&server.handle(request, |_| response_with(201)))
+}
+
+/// Stores a record's data for a request, as another release would.
+fn store(server: &Idempotency, request: &Request<&'static str>, data: &[u8]) {
+    let keyed = server.identify(request).unwrap().unwrap();
+    let Begin::Lead(lead) = server.begin(&keyed).unwrap() else { panic!("the key is in use") };
+    lead.complete(onceflight::Response::new(201, data)).unwrap();
+}
+
+fn stored(server: &Idempotency, request: &Request<&'static str>) -> onceflight::Response {
+    let keyed = server.identify(request).unwrap().unwrap();
+    let Begin::Replayed(stored) = server.begin(&keyed).unwrap() else { panic!("no response") };
+    stored
+}
+
+#[test]
+fn unmarked_record_is_replayed_as_in_earlier_releases() {
+    const UNMARKED: &[u8] = b"\x01\0\0for Ada";
+    for (key, with_other_cookies) in [("order-7", "replayed"), (KEY, "carried-out")] {
+        let server = server(Idempotency::builder());
+        store(&server, &order_with(key, "cookie", "sid=ada"), UNMARKED);
+        let mut with_token = order_with(key, "cookie", "sid=ada");
+        with_token.headers_mut().insert("x-token", "new".parse().unwrap());
+        let replay = server.handle(with_token, |_| panic!("executed again"));
+        assert_eq!(replay.body(), b"for Ada");
+        assert_eq!(send(&server, order_with(key, "cookie", "sid=bob")), with_other_cookies);
+    }
+}
+
+/// Retries find their responses by these bytes. Earlier releases parse the mark as a header, which
+/// they overwrite in a replay.
+#[test]
+fn mark_keeps_its_stored_form() {
+    const MARKED: &[u8] = b"\x01\x01\0\x13\0Idempotent-Replayed\x35\0\0\0\
+        credentials executed 7e1c40e97ac96ae0bd2663158164133cx";
+    let server = server(Idempotency::builder());
+    let mut request = order_with("order-7", "cookie", "sid=ada");
+    request.headers_mut().insert("x-api-key", "7".parse().unwrap());
+    assert_eq!(send(&server, request.clone()), "executed");
+    let data = stored(&server, &request).data().escape_ascii().to_string();
+    assert_eq!(data, MARKED.escape_ascii().to_string());
+}
+
+#[test]
+fn authorization_is_compared_if_it_is_not_the_principal() {
+    let server = server(Idempotency::builder().principal(|_| Vec::new()));
+    let outcomes = ["ada", "bob", "", "ada"].map(|token| send(&server, order("order-7", token)));
+    assert_eq!(outcomes, ["executed", "carried-out", "carried-out", "replayed"]);
+}
+
+#[test]
+fn principal_makes_other_credentials_irrelevant() {
+    let server = server(Idempotency::builder());
+    let outcomes = ["1", "2"].map(|token| {
+        let mut request = order("order-7", "Bearer ada");
+        request.headers_mut().insert("x-token", token.parse().unwrap());
+        send(&server, request)
+    });
+    assert_eq!(outcomes, ["executed", "replayed"]);
+}
+
+#[test]
+fn unique_key_is_withheld_where_the_mark_cannot_be_checked() {
+    let server = server(Idempotency::builder());
+    assert_eq!(send(&server, order_with(KEY, "cookie", "sid=ada")), "executed");
+    let for_bob = stored(&server, &order_with(KEY, "cookie", "sid=bob"));
+    assert_eq!(outcome(&server.replay_to(&Method::POST, &for_bob)), "carried-out");
+    let mut with_principal = order(KEY, "Bearer bob");
+    with_principal.headers_mut().insert("cookie", "sid=ada".parse().unwrap());
+    assert_eq!(send(&server, with_principal), "carried-out");
+}
+
+#[test]
+fn follower_with_other_credentials_learns_only_the_outcome() {
+    for (status, expected) in [(201, "carried-out"), (402, "in-progress"), (500, "outcome-unknown")]
+    {
+        let server = &server(Idempotency::builder());
+        let follow = |token| move || send(server, order_with("order-7", "x-token", token));
+        thread::scope(|scope| {
+            let mut followers = Vec::new();
+            let lead = |_| -> Response<Vec<u8>> {
+                followers.extend(["ada", "bob"].map(|token| scope.spawn(follow(token))));
+                let start = Instant::now();
+                while server.table().stats().waiting < 2 {
+                    assert!(start.elapsed() < PATIENCE, "the followers don't wait");
+                    thread::yield_now();
+                }
+                response_with(status)
+            };
+            server.handle(order_with("order-7", "x-token", "ada"), lead);
+            let outcomes: Vec<_> =
+                followers.into_iter().map(|follower| follower.join().unwrap()).collect();
+            assert_eq!(outcomes, ["replayed", expected], "{status}");
+        });
+    }
+}
