@@ -8,6 +8,7 @@ from itertools import count
 from unittest import mock
 
 import httpx
+from client_rules import vectors
 
 import onceflight.httpx
 from onceflight._client_options import ForVisitors
@@ -28,6 +29,12 @@ class Sites(unittest.TestCase):
         cookies = "id=1; _ga=2", "id=2; _ga_7=1", "_ga_7=2; id=2", "_ga=2", "_ga=2", "", ""
         visits = [visit({"Cookie": each} if each else {}) for each in cookies]
         self.assertEqual(visits, list("0112345"))
+        for _, name in vectors("credential"):
+            ada, bob = ({"Cookie": "lang=en", name: user} for user in ("ada", "bob"))
+            first = visit({**ada, "X-Captcha-Token": "1", "X-CSRF-Token": "1"})
+            self.assertNotEqual(visit(bob), first, name)
+            self.assertEqual(visit({**ada, "X-Captcha-Token": "2", "X-CSRF-Token": "2"}), first, name)
+            self.assertEqual(visit({name: "app"}) == visit({name: "app"}), name == "Authorization", name)
 
     def visit_by_asgi(self, app):
         async def get(headers):

@@ -8,6 +8,10 @@ cookies or ``Authorization``. ASGI needs ``Visitors``: ``app.add_middleware(Visi
 ``application = Visitors(get_asgi_application())`` in Django. Any other server identifies the user with
 ``caller.set(user)``.
 
+**Add credentials before the client sees the request**, for example with ``auth=``. If an inner transport or an
+adapter's ``add_headers`` adds one, a read whose response is marked ``private`` or ``no-store`` is shared only with the
+same visitor or ``caller``. Any other response is still shared among all users.
+
 **Equal consecutive POSTs are two operations**, like two taps on "+1". Only a second click by the same visitor within
 500 ms gets the first response. If you set ``mutation_ttl``, any equal write within that time gets the first response.
 
@@ -78,6 +82,12 @@ logger = logging.getLogger("onceflight")
 
 UNLIMITED = 1 << 40
 
+ADDED_CREDENTIAL = (
+    "an inner transport or adapter adds a credential to requests, so a response marked private or no-store is shared"
+    " only with the same visitor or caller. Other responses are still shared among all users. Add the credential"
+    " before onceflight sees the request: use auth=, or wrap your transport around onceflight's"
+)
+
 
 def _option(name: str) -> property:
     """A property for a default option, which may be changed at any time."""
@@ -143,6 +153,7 @@ class Coalesce:
         )
         self._profiles = dict(profiles or {})
         self._on_event = on_event
+        self._added_credentials = count()
         watch_django()
         self._writes = policy.Writes()
         self._shared: WeakValueDictionary[bytes, SharedRequest] = WeakValueDictionary()
@@ -172,6 +183,10 @@ class Coalesce:
     def exchange(self, call: Call) -> Coroutine[Any, Any, Received]:
         """Gets the response to an adapter's request."""
         return send_with_retries(self, call)
+
+    def _warn_about_added_credential(self) -> None:
+        if next(self._added_credentials) == 0:
+            logger.warning(ADDED_CREDENTIAL)
 
     def _report(self, key: bytes, start: float, kind: str) -> None:
         if self._on_event is not None:

@@ -18,6 +18,7 @@ from typing import Any, AsyncIterator, Callable, Dict, Generic, Iterator, Option
 import httpcore
 import httpx
 
+from ._client import policy
 from ._client.responses import AsyncLiveResponse, LiveResponse, Received, ResponseData
 from ._client.sockets import is_unpatched, trace, trace_async
 from ._client_call import Call
@@ -135,7 +136,9 @@ class Transport(_Transport[httpx.BaseTransport], httpx.BaseTransport):
         def send(until: float) -> LiveResponse:
             with _with_extensions(request, until, trace if is_direct else None):
                 response = inner.handle_request(request)
-            return LiveResponse(_head(response), response, iter(response.stream), response.stream.close)
+            live = LiveResponse(_head(response), response, iter(response.stream), response.stream.close)
+            live.has_added_credential = _has_added_credential(call, request, live.head)
+            return live
 
         call = self._call(request, body, options, is_direct, send)
         return _response(run_blocking(self.coalesce.exchange(call)), _Stream)
@@ -165,7 +168,9 @@ class AsyncTransport(_Transport[httpx.AsyncBaseTransport], httpx.AsyncBaseTransp
         async def send(until: float) -> LiveResponse:
             with _with_extensions(request, until, trace_async if is_direct else None):
                 response = await inner.handle_async_request(request)
-            return AsyncLiveResponse(_head(response), response, response.stream.__aiter__(), response.stream.aclose)
+            live = AsyncLiveResponse(_head(response), response, response.stream.__aiter__(), response.stream.aclose)
+            live.has_added_credential = _has_added_credential(call, request, live.head)
+            return live
 
         call = self._call(request, body, options, is_direct, send)
         return _response(await self.coalesce.exchange(call), _AsyncStream)
@@ -237,6 +242,15 @@ def _with_extensions(request: httpx.Request, until: float, tracer: Optional[Call
         yield
     finally:
         request.extensions = own
+
+
+def _has_added_credential(call: Call, sent: httpx.Request, response: ResponseData) -> bool:
+    """Returns whether the inner transport added a credential. A transport may send a copy of the request instead of
+    changing it. The response's ``Vary`` header is then the only evidence.
+    """
+    if policy.adds_credential(call.headers, sent.headers.raw):
+        return True
+    return not call.is_direct and policy.lacks_credential_named_in_vary(call.headers, response.header(b"vary"))
 
 
 def _is_short(request: httpx.Request, options: Options) -> bool:

@@ -86,7 +86,7 @@ class Adapter(HTTPAdapter):
         # urllib3 may retry these methods itself, even after the caller has stopped waiting, so their requests do not
         # count as `is_direct`. `max_retries` may be a number instead of a `Retry`.
         retried_methods = urllib3.Retry.from_int(self.max_retries).allowed_methods
-        headers = [(_bytes(name), _bytes(value)) for name, value in request.headers.items()]
+        headers = _headers(request)
 
         def send(until: float) -> LiveResponse:
             response = inner(
@@ -104,7 +104,10 @@ class Adapter(HTTPAdapter):
             # replaced below.
             source = requests.Response()
             vars(source).update(vars(response))
-            return LiveResponse(_head(source), response, _chunks(source), source.close)
+            live = LiveResponse(_head(source), response, _chunks(source), source.close)
+            # A base class may have sent a copy of the request, and a mock may omit the request from its response.
+            live.has_added_credential = policy.adds_credential(headers, _headers(response.request or request))
+            return live
 
         call = Call(
             method=request.method or "GET",
@@ -232,6 +235,12 @@ def _split_timeout(timeout: Any) -> Tuple[Any, Any, Any]:
 
 def _bytes(value: Union[str, bytes]) -> bytes:
     return value if isinstance(value, bytes) else value.encode("latin-1")
+
+
+def _headers(request: requests.PreparedRequest) -> policy.Headers:
+    """Returns a request's headers. ``add_headers`` may have added a number, which ``http.client`` accepts."""
+    pairs = request.headers.items()
+    return [(_bytes(name), _bytes(value if isinstance(value, bytes) else str(value))) for name, value in pairs]
 
 
 def _body(request: requests.PreparedRequest) -> Optional[bytes]:

@@ -1,6 +1,7 @@
 //! Runs a call as a leader, as a follower, or without coalescing.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ureq::Body;
@@ -11,7 +12,7 @@ use super::event::EventKind;
 use super::exchange::Exchange;
 use super::incremental::IncrementalBodies;
 use super::outcome::{self, ReceivedResponse, SharedOutcome, TableEntry};
-use super::{options, policy};
+use super::{identity, options, policy, reader};
 use crate::asynchronous::{OwnedBegin, OwnedLead};
 use crate::error::{Error, ErrorKind};
 use crate::table::{Begin, TryBegin};
@@ -20,7 +21,7 @@ type HttpResult = Result<Response<Body>, ureq::Error>;
 
 impl Call {
     pub fn run(
-        self,
+        mut self,
         incremental: &IncrementalBodies,
         send: impl FnOnce() -> HttpResult,
     ) -> HttpResult {
@@ -34,8 +35,10 @@ impl Call {
             .filter(|(time, _)| wait.is_none_or(|wait| *time < wait));
         match self.begin(incremental, caller_timeout.map(|(time, _)| time).or(wait)) {
             Ok(OwnedBegin::Lead(lead)) => {
-                let (old, settings) =
-                    (lead.stale().filter(|old| old.generation >= self.generation), self.settings);
+                let old = lead
+                    .stale()
+                    .filter(|old| old.generation >= self.generation && self.may_read(old));
+                let settings = self.settings;
                 let result = Exchange { lead, call: self }.settle(incremental, send());
                 match old {
                     Some(old) if has_failed(&result) => old.outcome.to_response(&settings),
@@ -67,12 +70,14 @@ impl Call {
     }
 
     fn begin(
-        &self,
+        &mut self,
         incremental: &IncrementalBodies,
         limit: Option<Duration>,
     ) -> Result<OwnedBegin<Vec<u8>, Arc<TableEntry>>, Error> {
+        let start = self.start;
         let remaining =
-            || limit.map_or(Duration::MAX, |it| it.saturating_sub(self.start.elapsed()));
+            || limit.map_or(Duration::MAX, |limit| limit.saturating_sub(start.elapsed()));
+        let mut has_private_key = false;
         loop {
             let mut request = self.client.table.request(&self.key).same_thread();
             if !(self.stale_for.is_zero() && self.renew_before.is_zero()) {
@@ -102,6 +107,19 @@ impl Call {
                 Begin::Lead(lead) => {
                     let lead = OwnedLead::new(Arc::clone(&self.client.table), lead.into_parts());
                     return Ok(OwnedBegin::Lead(lead));
+                }
+                // The response is private to another caller. This caller's identical requests can
+                // still share one response, under a key of their own.
+                Begin::Shared(entry) | Begin::Replayed(entry) if !self.may_read(&entry) => {
+                    if !self.client.has_warned.swap(true, Ordering::Relaxed) {
+                        log::warn!(target: "onceflight", "{}", reader::WARNING);
+                    }
+                    if has_private_key {
+                        return Ok(OwnedBegin::Bypass);
+                    }
+                    let caller = self.reader.as_ref().and_then(|reader| reader.caller.as_deref());
+                    self.key = identity::private_key(&self.key, caller);
+                    has_private_key = true;
                 }
                 Begin::Shared(entry) if entry.generation >= self.generation || !self.reads => {
                     return Ok(OwnedBegin::Shared(entry));

@@ -1,6 +1,7 @@
 //! The state of one request, and the state shared by all requests of a middleware.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use ureq::BodyReader;
@@ -10,6 +11,7 @@ use super::generations::Generations;
 use super::options::{Builder, Options};
 use super::outcome::{ResponseConsumer, SharedOutcome, TableEntry};
 use super::parts::ResponseHead;
+use super::reader::Reader;
 use super::settings::CallSettings;
 use super::stream::{SharedStream, StreamOptions};
 use crate::error::Error;
@@ -25,6 +27,8 @@ pub(super) struct Client {
     /// so that no caller finds the key missing in between. Callers hold it for reading while they
     /// call `try_begin` on the table.
     pub begin_lock: parking_lot::RwLock<()>,
+    /// Whether a withheld private response has been logged.
+    pub has_warned: AtomicBool,
 }
 
 impl Client {
@@ -32,7 +36,7 @@ impl Client {
         let weight = |key: &Vec<u8>, entry: &Arc<TableEntry>| key.len() + entry.outcome.len();
         let table = Arc::new(DedupTable::builder().weigher(weight).build());
         let (generations, begin_lock) = Default::default();
-        Self { config, table, generations, begin_lock }
+        Self { config, table, generations, begin_lock, has_warned: AtomicBool::new(false) }
     }
 
     /// Removes `old` from the table. If another caller has already replaced `old` or started a new
@@ -58,6 +62,9 @@ pub(super) struct Call {
     pub key: Vec<u8>,
     /// The write generation that the request observed; see `generations.rs`.
     pub generation: u64,
+    /// `None` if every identical request may receive the response. That applies to writes, whose
+    /// key includes the caller, and to requests with a custom key.
+    pub reader: Option<Reader>,
     pub consumer: ResponseConsumer,
     /// Whether the request is safe to send again even if it may have been executed.
     pub repeatable: bool,
@@ -70,6 +77,19 @@ pub(super) struct Call {
 impl Call {
     pub fn hash(&self) -> u64 {
         self.client.generations.hash(&self.key)
+    }
+
+    /// Returns the table entry for this request's outcome.
+    pub fn entry(&self, outcome: SharedOutcome) -> Arc<TableEntry> {
+        Arc::new(TableEntry { generation: self.generation, reader: self.reader.clone(), outcome })
+    }
+
+    /// Returns whether this request may receive the outcome of an identical request.
+    pub fn may_read(&self, entry: &TableEntry) -> bool {
+        match (&self.reader, &entry.reader, entry.outcome.head()) {
+            (Some(reader), Some(leader), Some(response)) => reader.may_read(leader, response),
+            _ => true,
+        }
     }
 
     /// Returns how long `outcome` is cached for later requests.
@@ -103,6 +123,7 @@ impl Call {
         let ttl = self.ttl_of(&whole(Vec::new()));
         // A strong reference would form a cycle, because the table holds the stream.
         let (client, key) = (Arc::downgrade(&self.client), self.key.clone());
+        let reader = self.reader.clone();
         let close = move |stream: &SharedStream, body: Option<Vec<u8>>| {
             let Some(client) = client.upgrade() else { return };
             let is_this = |cached: &Arc<TableEntry>| match &cached.outcome {
@@ -115,7 +136,7 @@ impl Call {
             let request =
                 client.table.request(&key).stale_for(stale_for).renew_before(renew_before);
             if let Ok(Begin::Lead(lead)) = request.timeout(Duration::ZERO).begin() {
-                let entry = TableEntry { generation, outcome: whole(body) };
+                let entry = TableEntry { generation, reader: reader.clone(), outcome: whole(body) };
                 let _ = lead.complete_for(Arc::new(entry), ttl);
             }
         };
@@ -139,7 +160,8 @@ mod tests {
     fn invalidate_keeps_newer_request() {
         let client = Client::new(Builder::default());
         let key = b"pay".to_vec();
-        let old = Arc::new(TableEntry { generation: 1, outcome: SharedOutcome::unknown() });
+        let old =
+            Arc::new(TableEntry { generation: 1, reader: None, outcome: SharedOutcome::unknown() });
         let lead = || match client.table.request(&key).timeout(Duration::ZERO).begin() {
             Ok(Begin::Lead(lead)) => Some(lead),
             _ => None,

@@ -23,7 +23,7 @@ impl Exchange {
         let Self { call, lead } = self;
         let ttl = call.ttl_of(&outcome);
         let kind = if outcome.is_failure() { EventKind::Failed } else { EventKind::Led };
-        let entry = Arc::new(TableEntry { generation: call.generation, outcome });
+        let entry = call.entry(outcome);
         let waiters = lead.followers();
         let _ = lead.complete_for(entry.clone(), ttl);
         call.emit(kind, waiters);
@@ -56,8 +56,7 @@ impl Exchange {
         } else {
             let message = "the response to an identical request is too long to share; check whether that request took effect";
             let outcome = SharedOutcome::Failure(SharedFailure::Other(message.into()));
-            let entry = Arc::new(TableEntry { generation: call.generation, outcome });
-            let _ = lead.complete_for(entry, Duration::ZERO);
+            let _ = lead.complete_for(call.entry(outcome), Duration::ZERO);
         }
         call.emit(EventKind::Declined, waiters);
     }

@@ -95,6 +95,14 @@ pub(super) fn custom_key(key: &[u8]) -> Vec<u8> {
     [b"c", key].concat()
 }
 
+/// Builds the key under which one caller's identical requests share a private response.
+pub(super) fn private_key(request_key: &[u8], caller: Option<&[u8]>) -> Vec<u8> {
+    let mut key = vec![b'p', u8::from(caller.is_some())];
+    field(&mut key, caller.unwrap_or_default());
+    key.extend_from_slice(request_key);
+    key
+}
+
 /// Returns `true` if an empty request with this method is sent without a body, rather than with a
 /// body of length 0.
 pub(super) fn has_no_body(method: &Method) -> bool {

@@ -30,6 +30,8 @@
 //! - A different write was sent to the same host after the leader's request. For a read, a write by
 //!   any caller counts. For a write, only another write by the same [caller](Wish::caller) counts.
 //!   A POST or PATCH still joins an identical request in flight.
+//! - The request is a read, the leader's response is marked `private` or `no-store`, and the leader
+//!   had another [caller](Wish::caller).
 //! - Coalescing is off, the request body is too large, or the request comes from an inner
 //!   middleware that is handling an identical request.
 //!
@@ -62,6 +64,7 @@ mod options;
 mod outcome;
 mod parts;
 mod policy;
+mod reader;
 mod retry;
 mod settings;
 mod stream;
@@ -89,6 +92,7 @@ use crate::table::Stats;
 use call::{Call, Client};
 use generations::WriteScope;
 use incremental::IncrementalBodies;
+use reader::Reader;
 
 /// A middleware that merges identical concurrent requests into one. Give a clone to each
 /// [`ureq::Agent`] that should share responses.
@@ -99,6 +103,10 @@ use incremental::IncrementalBodies;
 ///
 /// A server that sends requests on behalf of many users must [set the caller](Wish::caller).
 /// Otherwise identical concurrent requests from two users count as one.
+///
+/// **Register a middleware that adds credentials before this one**, because this middleware can't
+/// see headers that are added later. As a precaution, a read whose response is marked `private` or
+/// `no-store` is shared only with the same caller, unless it has a [custom key](Wish::key).
 ///
 /// Each caller keeps its own timeouts and its own `http_status_as_error` setting. The configuration
 /// of the leader's agent determines how redirects are handled. If an agent has a client
@@ -248,6 +256,8 @@ impl Middleware for Coalesce {
             renew_before: for_reads(overrides.renew_before, self.client.config.renew_before),
             key,
             generation,
+            reader: (reads && overrides.key.is_none())
+                .then(|| Reader::new(overrides.caller.as_deref(), &parts.headers)),
             consumer: outcome::ResponseConsumer::Followers { is_get: parts.method == Method::GET },
             repeatable: reads || policy::is_repeatable(&parts.method, &parts.headers),
             reads,

@@ -148,7 +148,8 @@ impl Wish {
 
     /// Identifies the user on whose behalf the request is sent, so that identical POSTs for two
     /// users are two operations. A second click by the same user within 500 ms gets the first
-    /// response.
+    /// response. The response to a read isn't shared with other users if it is marked `private` or
+    /// `no-store`.
     #[must_use]
     pub fn caller(self, caller: impl AsRef<[u8]>) -> Self {
         Self { caller: Some(caller.as_ref().to_vec()), ..self }

@@ -9,7 +9,8 @@ use ureq::http::response::Parts;
 use ureq::{Body, BodyReader};
 
 use super::parts::{BodyError, ResponseHead, SharedFailure};
-use super::policy;
+use super::policy::{self, has_cache_directive};
+use super::reader::Reader;
 use super::settings::CallSettings;
 use super::stream::SharedStream;
 
@@ -17,6 +18,8 @@ use super::stream::SharedStream;
 pub(super) struct TableEntry {
     /// The write generation that the request observed.
     pub generation: u64,
+    /// The leader's [`reader`](super::call::Call::reader).
+    pub reader: Option<Reader>,
     pub outcome: SharedOutcome,
 }
 
@@ -102,13 +105,6 @@ pub(super) fn receive(
     ReceivedResponse::Buffered(SharedOutcome::Response { head, body, body_error })
 }
 
-/// Returns `true` if the response's `Cache-Control` contains `directive`.
-fn has_cache_directive(response: &Parts, directive: &str) -> bool {
-    let lines = response.headers.get_all("cache-control").iter();
-    let mut all = lines.flat_map(|line| line.as_bytes().split(|&byte| byte == b','));
-    all.any(|it| it.trim_ascii().eq_ignore_ascii_case(directive.as_bytes()))
-}
-
 /// Returns `true` if buffering costs the caller nothing: the response is small, empty, an error, or
 /// JSON, which is unusable until it is complete.
 fn should_buffer(parts: &Parts, mime: Option<&str>) -> bool {
@@ -127,6 +123,15 @@ impl SharedOutcome {
     pub fn unknown() -> Self {
         let message = "an identical request timed out, and may have been executed; check whether it took effect, or send an Idempotency-Key";
         Self::Failure(SharedFailure::Other(message.into()))
+    }
+
+    /// Returns the response's head, or `None` if no response arrived.
+    pub fn head(&self) -> Option<&Parts> {
+        match self {
+            Self::Response { head, .. } => Some(&head.parts),
+            Self::Stream(stream) => Some(&stream.head.parts),
+            Self::Failure(_) => None,
+        }
     }
 
     pub fn is_failure(&self) -> bool {

@@ -19,7 +19,7 @@ use crate::platform::signals::{catch_panic, spawn};
 use crate::platform::sync::{Condvar, Mutex, MutexGuard};
 
 pub(super) struct SharedStream {
-    head: ResponseHead,
+    pub head: ResponseHead,
     options: StreamOptions,
     state: Mutex<State>,
     progress: Condvar,

@@ -3,6 +3,7 @@
 
 mod edge_cases;
 mod operations;
+mod private;
 mod server;
 mod stale;
 mod streams;

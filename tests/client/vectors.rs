@@ -7,7 +7,7 @@ use super::*;
 
 const VECTORS: &str = include_str!("../vectors/clients.txt");
 
-fn vectors(kinds: &'static [&str]) -> impl Iterator<Item = (&'static str, &'static str)> {
+pub fn vectors(kinds: &'static [&str]) -> impl Iterator<Item = (&'static str, &'static str)> {
     let lines = VECTORS.lines().filter_map(|line| line.split_once(' '));
     lines.filter(|(kind, _)| kinds.contains(kind))
 }

@@ -15,6 +15,10 @@ the program writes to the same host; see ``policy.Writes``. Its *principal* is t
 | any other POST or PATCH | its principal | identity |
 | any other write, such as PUT | its principal | identity and generation |
 
+An inner transport may add a credential that the identity does not cover. If such a read gets a response that is marked
+``private`` or ``no-store``, only the same principal may have it. The callers of any other principal continue under a
+key that includes their principal, and callers without a principal send their own requests.
+
 A follower gets ``ReadTimeout`` when its read timeout or the ``within`` option expires. If the ``wait`` option expires
 first, the follower sends its own request. A follower whose request must not be resent cannot do that: it gets
 ``ReadTimeout`` if the user has changed ``wait`` from its default, and otherwise keeps waiting. The ``shared`` module
@@ -30,7 +34,7 @@ import random
 import sys
 import time
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from hashlib import blake2b
 from itertools import count
 from threading import get_ident
@@ -103,11 +107,13 @@ class Attempt:
     def __init__(self, coalesce: Coalesce, call: Call, until: float) -> None:
         self.coalesce, self.call, self.until = coalesce, call, until
         self.writes = call.writes()
-        self.visit = this_visit() if self.writes else None
-        principal = caller.get() if self.writes else None
-        if principal is None and self.visit is not None:
-            principal = self.visit.principal
-        self.principal = b"" if principal is None else to_key(principal)
+        visit = this_visit()
+        self.visit = visit if self.writes else None
+        self.user = caller.get()
+        """The user on whose behalf the request is sent. For a read, it matters only if the response is private."""
+        if self.user is None and visit is not None:
+            self.user = visit.principal
+        self.principal = to_key(self.user) if self.writes and self.user is not None else b""
         """The user on whose behalf a write is sent, or empty if unknown."""
         # A server may send requests for users who differ only in their credentials.
         credentials = [value for name, value in call.headers if name.lower() in policy.CREDENTIALS]
@@ -157,9 +163,36 @@ class SharedAttempt(Attempt):
         was_sent_by_this_view = self.visit is not None and self.visit.last_write_key == self.key
         self.is_retry = is_default_window and not options.ttl and was_sent_by_this_view
         self.report = partial(coalesce._report, self.key, time.monotonic())
+        # A write's identity includes its principal, and an explicit key declares that credentials make no difference.
+        self.may_be_private = not writes and explicit_key is None
+
+    @cached_property
+    def user_digest(self) -> str:
+        """The digest of the user on whose behalf the request is sent, or empty if the user is unknown."""
+        user = b"" if self.user is None else to_key(self.user)
+        return fingerprint(user).hex() if user else ""
+
+    def _may_read(self, response: ResponseData) -> bool:
+        return response.reader is None or (response.reader != "" and response.reader == self.user_digest)
+
+    def _restrict_if_private(self, live: LiveResponse) -> None:
+        """Restricts a response to this user if it may depend on a credential that other callers do not share."""
+        if self.may_be_private and live.has_added_credential and policy.is_private(live.head.header(b"cache-control")):
+            live.head = live.head._replace(reader=self.user_digest)
+            self.coalesce._warn_about_added_credential()
 
     async def run(self) -> Received:
-        """Leads or follows. It first joins the key's ``Stream``, in case the response is a stream; see ``fanout``."""
+        received = await self._run_under_key()
+        if received is None and self.user_digest:
+            self.key += b" for " + self.user_digest.encode()
+            received = await self._run_under_key()
+        return await self.send_uncoalesced() if received is None else received
+
+    async def _run_under_key(self) -> Optional[Received]:
+        """Leads or follows, and returns None if the response is private to another user.
+
+        The caller first joins the key's ``Stream``, in case the response is a stream; see ``fanout``.
+        """
         reader = streams.join((self.coalesce, self.key), self.call.options.max_response)
         try:
             received = await self._follow_or_lead(reader)
@@ -167,11 +200,11 @@ class SharedAttempt(Attempt):
             reader.close()
             raise
         source = reader.stream.producer
-        if isinstance(received, ResponseData) or source is None or received.head is not source.head:
+        if not isinstance(received, LiveResponse) or source is None or received.head is not source.head:
             reader.close()
         return received
 
-    async def _follow_or_lead(self, reader: streams.Reader) -> Received:
+    async def _follow_or_lead(self, reader: streams.Reader) -> Optional[Received]:
         call = self.call
         while reader.stream.producer is None:
             shared = self.coalesce._shared.get(self.key)
@@ -199,6 +232,8 @@ class SharedAttempt(Attempt):
                 raise failure
             elif begun.status != STREAMED:
                 cached = ResponseData.unpack(begun.status, begun.view)
+                if not self._may_read(cached):
+                    return None
                 is_current = cached.generation >= self.generation and not self.is_retry
                 if not begun.replayed or self.has_operation_key or is_current:
                     self.report("replayed" if begun.replayed else "shared")
@@ -258,6 +293,7 @@ class SharedAttempt(Attempt):
             stale_response is not None
             and stale_response.generation >= self.generation
             and stale_response.kind not in policy.EVENTS
+            and self._may_read(stale_response)
         ):
             if call.is_async:
                 loops.spawn(partial(self._renew, lead))
@@ -288,6 +324,7 @@ class SharedAttempt(Attempt):
         call = self.call
         try:
             live = await self.send(self.identity)
+            self._restrict_if_private(live)
             if live.is_fanned_out(call):
                 Source(reader.stream, live, shared, partial(self._cache_stream, live.head)).start()
                 return subscribe(reader, call, live.response)
@@ -311,6 +348,7 @@ class SharedAttempt(Attempt):
         shared = SharedRequest(self.call, lead, self.generation, None, self.report)
         try:
             live = await finished(partial(self.call.send, math.inf))
+            self._restrict_if_private(live)
             shared.on_head(live)
             if not shared.is_settled:
                 await live.read_whole(self.call, math.inf)

@@ -15,6 +15,7 @@ from typing import Iterable, List, Optional, Sequence, Tuple
 from urllib.parse import urlsplit
 
 from .._common import fork
+from .._http import rules
 
 Headers = List[Tuple[bytes, bytes]]
 Scope = Tuple[bytes, ...]
@@ -22,6 +23,7 @@ Scope = Tuple[bytes, ...]
 
 KEY = b"idempotency-key"
 CREDENTIALS = (b"authorization", b"cookie", b"proxy-authorization")
+CREDENTIAL_HEADERS = tuple(name.encode() for name in rules.CREDENTIAL_HEADERS)
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS", "TRACE", "QUERY", "PROPFIND", "REPORT", "SEARCH")
 
 TRANSIENT = (408, 425, 429, 502, 503, 504)
@@ -89,6 +91,24 @@ def cache_ttl(status: int, cache_control: bytes, ttl: float, mutation_ttl: float
 
 def has_directive(cache_control: bytes, directive: bytes) -> bool:
     return directive in (part.strip().lower() for part in cache_control.split(b","))
+
+
+def is_private(cache_control: bytes) -> bool:
+    """Returns whether a response is meant for one user."""
+    return has_directive(cache_control, b"private") or has_directive(cache_control, b"no-store")
+
+
+def adds_credential(original: Headers, sent: Headers) -> bool:
+    """Returns whether a request was sent with a credential or a cookie that it did not originally have."""
+    names = (*CREDENTIAL_HEADERS, b"cookie")
+    known = {(name.lower(), value) for name, value in original}
+    return any(name.lower() in names and (name.lower(), value) not in known for name, value in sent)
+
+
+def lacks_credential_named_in_vary(request: Headers, vary: bytes) -> bool:
+    """Returns whether a response depends on a credential header that the request did not have."""
+    present = {name.lower() for name, _ in request}
+    return any(name not in present and has_directive(vary, name) for name in CREDENTIAL_HEADERS)
 
 
 def retry_after(value: str) -> float:

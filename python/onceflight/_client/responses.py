@@ -32,19 +32,20 @@ class ResponseData(NamedTuple):
     headers: policy.Headers
     body: bytes = b""
     generation: int = 0  # Identifies the writes that preceded the request; see `policy.Writes`.
+    reader: Optional[str] = None  # The digest of the only user who may get a private response, or "" for nobody.
 
     def pack(self, generation: int, body: List[bytes]) -> bytes:
         """Serializes the response with this body, copying the body only once."""
         headers = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in self.headers]
-        head = json.dumps([self.reason, self.version, headers, generation]).encode()
+        head = json.dumps([self.reason, self.version, headers, generation, self.reader]).encode()
         return b"".join((len(head).to_bytes(4, "little"), head, *body))
 
     @classmethod
     def unpack(cls, status: int, data: memoryview) -> ResponseData:
         start = 4 + int.from_bytes(data[:4], "little")
-        reason, version, headers, generation = json.loads(bytes(data[4:start]))
+        reason, version, headers, generation, reader = json.loads(bytes(data[4:start]))
         pairs = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
-        return cls(status, reason, version, pairs, bytes(data[start:]), generation)
+        return cls(status, reason, version, pairs, bytes(data[start:]), generation, reader)
 
     def cache_ttl(self, call: Call) -> float:
         mutation_ttl = call.options.mutation_ttl if call.writes() else 0
@@ -95,6 +96,8 @@ class LiveResponse:
         self.chunks = chunks
         """An iterator of the body."""
         self.close = close
+        self.has_added_credential = False
+        """Whether an inner transport added a credential, which the request's identity therefore does not cover."""
         self.read: List[bytes] = []
         """The chunks that were read before the caller got the response."""
         self.shared: Optional[SharedRequest] = None
@@ -151,6 +154,8 @@ class LiveResponse:
     def is_fanned_out(self, call: Call) -> bool:
         """Returns whether this is a stream that several callers read as it arrives."""
         head = self.head
+        if head.reader is not None:  # Callers join a stream before it is known to be private.
+            return False
         # The stream of a GET may be a session or a personal feed, which each caller needs separately.
         if call.method == "GET" and not policy.has_directive(head.header(b"cache-control"), b"public"):
             return False

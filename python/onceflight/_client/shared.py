@@ -10,6 +10,7 @@
 | has lost its caller, and must not be resent | get the response, because the request continues (``detached``) |
 | has timed out before anything was sent, and ``is_direct`` | the first follower sends it, even a POST without a key |
 | is read-only, and gets an unshared event stream or is streamed by its caller | send their own requests |
+| is read-only, has an added credential, and gets a private response | get it if they are for the same known user |
 | has a response that is too long to share, and may be resent | send their own requests |
 | fails otherwise | get the error: ``FAILED`` |
 """
@@ -102,7 +103,7 @@ class SharedRequest:
         self.last_received_at, self._head = time.monotonic(), live.head
         # Identical writes stay coalesced even if the response is an event stream.
         is_stream = live.head.kind in policy.EVENTS and not self.call.writes()
-        if is_stream or (live.head.length or 0) > self.call.options.max_response:
+        if is_stream or live.head.reader == "" or (live.head.length or 0) > self.call.options.max_response:
             self.decline(is_stream)
         else:
             live.shared = self

@@ -4,6 +4,10 @@ Equal requests for two visitors are separate operations. Both requests of a doub
 same ``Authorization``. An incoming request with neither header counts as a new visitor. Analytics cookies are ignored,
 because they change with each click.
 
+The other credential headers, such as ``X-API-Key``, distinguish visitors who have the same cookies. Alone they identify
+nobody, because all users of one application may send the same API key. No other header counts, because a captcha or a
+per-request token differs between the two requests of a double click.
+
 A second click arrives as a second incoming request. If a view sends the same request twice while it handles one
 incoming request, that is a deliberate retry, and both requests are sent.
 """
@@ -12,11 +16,13 @@ from __future__ import annotations
 
 import sys
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Awaitable, Callable, Dict, List, Optional
 from uuid import uuid4
 
 from .._client_options import caller
 from .._common.keys import Key
+from .policy import CREDENTIAL_HEADERS
 
 ENVIRON_KEY = "onceflight.visitor"
 
@@ -52,7 +58,7 @@ class Visitors:
     async def __call__(self, scope: Dict[str, Any], receive: Any, send: Any) -> None:
         if scope["type"] != "lifespan":
             headers: List[Any] = list(scope["headers"])
-            _start_visit(_principal_of(*(_joined_header(headers, name) for name in (b"authorization", b"cookie"))))
+            _start_visit(_principal_of(partial(_joined_header, headers)))
         await self._app(scope, receive, send)
 
 
@@ -86,9 +92,11 @@ def _start_visit(principal: Key) -> None:
 
 
 def _principal_of_environ(environ: Any) -> Key:
-    return _principal_of(
-        *(environ.get(name, "").encode("utf-8", "surrogatepass") for name in ("HTTP_AUTHORIZATION", "HTTP_COOKIE"))
-    )
+    def header(name: bytes) -> bytes:
+        value: str = environ.get("HTTP_" + name.decode().upper().replace("-", "_"), "")
+        return value.encode("utf-8", "surrogatepass")
+
+    return _principal_of(header)
 
 
 def _joined_header(headers: List[Any], wanted: bytes) -> bytes:
@@ -96,10 +104,13 @@ def _joined_header(headers: List[Any], wanted: bytes) -> bytes:
     return b";".join(value for name, value in headers if name == wanted)
 
 
-def _principal_of(authorization: bytes, cookies: bytes) -> Key:
-    pairs = {pair.strip() for pair in cookies.split(b";")} - {b""}
+def _principal_of(header: Callable[[bytes], bytes]) -> Key:
+    """Identifies a visitor. ``header`` returns the value of a request header, which is empty if it is missing."""
+    pairs = {pair.strip() for pair in header(b"cookie").split(b";")} - {b""}
     identifying = sorted(pair for pair in pairs if not _is_analytics(pair))
-    return (authorization, *identifying) if authorization or identifying else uuid4()
+    if not (identifying or header(b"authorization")):
+        return uuid4()
+    return (*map(header, CREDENTIAL_HEADERS), *identifying)
 
 
 def _is_analytics(pair: bytes) -> bool:
