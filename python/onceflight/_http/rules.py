@@ -168,7 +168,9 @@ def key_of(field: Field) -> Optional[str]:
 
 
 def credential_lines(field: Field) -> bytes:
-    """Returns a request's credential headers as HTTP/1.1 header lines."""
+    """Returns a request's credential headers as HTTP/1.1 header lines. ``@once`` stores a digest of these bytes, so
+    their format must not change.
+    """
     return b"".join(latin(f"{name}: {value}\r\n") for name in CREDENTIAL_HEADERS if (value := field(name)))
 
 
