@@ -230,9 +230,9 @@ public:
     /// rejected. A newer result and a running refresh are left alone, so callers that all find the
     /// same result invalid cause one refresh.
     ///
-    /// `seen` is what `run` returned, or its value. Bytes are compared by content. An object matches
-    /// if it is the cached object itself, or equal to it by `operator==`. The errors are those of
-    /// `get`.
+    /// `seen` is what `run` or `get<T>` returned. Bytes and strings are compared by content, and
+    /// other objects by identity. `seen` can also be a value, which is compared with `operator==` if
+    /// its type has one. The errors are those of `get`.
     template <typename Seen>
     Fallible<void> forget_if(std::string_view key, const Seen &seen) const;
 
@@ -1829,9 +1829,7 @@ template <typename Seen>
 Fallible<bool> matches(const Response &response, const Seen &seen)
 {
     if constexpr (std::is_same_v<Seen, Answer> || std::is_same_v<Seen, Response>) {
-        return matches(response, Body{seen.status(), std::string(seen.body())});
-    } else if constexpr (std::is_base_of_v<Ran, Seen>) {
-        return matches(response, *seen);
+        return detail::matches(response, Body{seen.status(), std::string(seen.body())});
     } else if constexpr (std::is_same_v<Seen, Body>) {
         ONCEFLIGHT_LET(cached, body_of_object(response));
         return cached.status == seen.status && cached.data == seen.data;
@@ -1840,10 +1838,28 @@ Fallible<bool> matches(const Response &response, const Seen &seen)
         return cached.data == std::string_view(seen);
     } else {
         ONCEFLIGHT_LET(cached, object_of<Seen>(response));
+        if constexpr (std::is_same_v<Seen, std::shared_ptr<const std::string>> || std::is_same_v<Seen, std::shared_ptr<const Body>>) {
+            // Each read may have copied the bytes, so the addresses can differ.
+            if (*cached && seen)
+                return detail::matches(response, *seen);
+        }
         if constexpr (has_equality<Seen>)
             return cached.get() == std::addressof(seen) || static_cast<bool>(*cached == seen);
         else
             return cached.get() == std::addressof(seen);
+    }
+}
+
+/// Compares the object of a Result by identity, unless `convert` may have copied it. `operator==` is
+/// not used, because a standard container declares it even if its elements cannot be compared.
+template <typename T>
+Fallible<bool> matches(const Response &response, const Result<T> &seen)
+{
+    if constexpr (std::is_same_v<T, std::string> || std::is_same_v<T, Body> || ConstPointee<T>::exists) {
+        return detail::matches(response, *seen);
+    } else {
+        ONCEFLIGHT_LET(cached, object_of<T>(response));
+        return cached == seen.share();
     }
 }
 

@@ -118,6 +118,16 @@ void string_weighs_its_length_unless_it_has_a_weight()
     CHECK(table.stats().completed_bytes > 1 << 20);
 }
 
+/// This type has no `operator==`.
+struct Address {
+    int port;
+};
+
+struct Token {
+    operator std::string_view() const { return text; }
+    std::string text;
+};
+
 void forget_if_removes_only_the_result_that_was_seen()
 {
     const Table table(Options().completed_ttl(1h));
@@ -135,12 +145,33 @@ void forget_if_removes_only_the_result_that_was_seen()
     check([] { return Body{200, "same"}; }, [] { return Body{201, "same"}; });
     check([] { return Cached(std::string("old")); }, [] { return Cached(std::string("new")); });
     check([] { return Image(1); }, [] { return Image(1); });
+    check([] { return std::vector<Address>(1); }, [] { return std::vector<Address>(1); });
+    check([] { return Cached(Token{"old"}); }, [] { return Cached(Token{"new"}); });
+    check([] { return std::shared_ptr<const std::string>(); }, [] { return std::make_shared<const std::string>("new"); });
 
     table.insert("text", "old");
     table.insert("number", 7);
     table.forget_if("text", "old");
     table.forget_if("number", 7);
     CHECK(table.stats().completed == 0);
+}
+
+void forget_if_accepts_a_converted_result()
+{
+    const Table table(Options().completed_ttl(1h));
+    const auto check = [&](const auto &read) {
+        table.insert("key", "old");
+        const auto seen = read();
+        table.forget_if("key", seen);
+        CHECK(!table.get("key"));
+        table.insert("key", "new");
+        table.forget_if("key", seen);
+        CHECK(table.get("key"));
+    };
+    check([&] { return table.get<std::string>("key"); });
+    check([&] { return table.get<Body>("key"); });
+    check([&] { return table.run("key", [] { return Cached(std::string()); }); });
+    check([&] { return table.run("key", [] { return std::make_shared<const std::string>(); }); });
 }
 
 void forget_if_leaves_a_running_refresh_alone()
@@ -262,6 +293,7 @@ int main()
     RUN(pointers_to_incomplete_types_are_cached);
     RUN(string_weighs_its_length_unless_it_has_a_weight);
     RUN(forget_if_removes_only_the_result_that_was_seen);
+    RUN(forget_if_accepts_a_converted_result);
     RUN(forget_if_leaves_a_running_refresh_alone);
     RUN(failed_early_refresh_returns_the_valid_object);
     RUN(eviction_by_popularity_is_rejected_with_at_most_once);
