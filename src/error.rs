@@ -193,6 +193,10 @@ const UNAVAILABLE: i32 = 1;
 /// Marks a store error whose server has reached its connection limit.
 #[cfg(feature = "store")]
 const FULL: i32 = 2;
+/// Marks a store error whose server has rejected the login. If a URL has several hosts, this flag
+/// can be combined with [`UNAVAILABLE`].
+#[cfg(feature = "store")]
+const LOGIN_REJECTED: i32 = 4;
 
 impl Error {
     pub(crate) fn new(kind: ErrorKind, detail: impl Into<Cow<'static, str>>) -> Self {
@@ -241,7 +245,21 @@ impl Error {
     #[cfg(feature = "store")]
     #[doc(hidden)]
     pub fn is_unavailable(&self) -> bool {
-        self.kind == ErrorKind::Store && matches!(self.status, UNAVAILABLE | FULL)
+        self.kind == ErrorKind::Store && self.status & (UNAVAILABLE | FULL) != 0
+    }
+
+    /// Records in a store error whether a server has rejected the login.
+    #[cfg(feature = "servers")]
+    pub(crate) fn with_login_rejected(self, is_rejected: bool) -> Self {
+        if is_rejected { Self { status: self.status | LOGIN_REJECTED, ..self } } else { self }
+    }
+
+    /// Returns whether a server has rejected the login, in which case further attempts could lock
+    /// the account.
+    #[cfg(feature = "store")]
+    #[doc(hidden)]
+    pub fn is_login_rejected(&self) -> bool {
+        self.kind == ErrorKind::Store && self.status & LOGIN_REJECTED != 0
     }
 
     /// Creates a store error for a server at its connection limit. A retry may soon succeed.

@@ -86,8 +86,11 @@ pub(super) fn combine_errors(earlier: Option<Error>, last: Error) -> Error {
         Some(earlier) if earlier.is_full() => earlier,
         Some(_) if last.is_full() => last,
         Some(earlier) if earlier.is_unavailable() != last.is_unavailable() => {
-            Error::unavailable(format!("{earlier}. Another server: {last}")).with_source_of(&last)
+            Error::unavailable(format!("{earlier}. Another server: {last}"))
+                .with_login_rejected(earlier.is_login_rejected() || last.is_login_rejected())
+                .with_source_of(&last)
         }
+        Some(earlier) if earlier.is_login_rejected() => earlier,
         _ => last,
     }
 }

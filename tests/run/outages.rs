@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::sync::mpsc;
 use std::thread;
 
+use mysql::prelude::Queryable;
 use test_support::servers::Servers;
 
 use crate::harness::{GATED, Site, wait_until};
@@ -38,6 +39,66 @@ fn rejected_login_is_not_retried() {
         let rejected = site.run("--verbose", "echo $run");
         assert!(!rejected.assert_exit(121, "").err.contains("retrying"), "{}", rejected.err);
     }
+}
+
+#[test]
+fn rejected_login_is_not_retried_while_another_host_is_down() {
+    // This host closes every connection, like a server that is shutting down.
+    let down = TcpListener::bind("127.0.0.1:0").unwrap();
+    let down_address = down.local_addr().unwrap();
+    thread::spawn(move || down.incoming().for_each(drop));
+    for name in ["POSTGRES", "MYSQL"] {
+        let mut site = Site::over_server(name);
+        let url = site.store.take().unwrap();
+        let (scheme, rest) = url.split_once("://").unwrap();
+        let (host, path) = rest.rsplit('@').next().unwrap().split_once('/').unwrap();
+        for hosts in [format!("{host},{down_address}"), format!("{down_address},{host}")] {
+            site.store = Some(format!("{scheme}://stranger:wrong@{hosts}/{path}"));
+            let rejected = site.run("--verbose", "echo $run");
+            rejected.assert_exit(121, "").assert_stderr("stranger");
+            assert!(!rejected.err.contains("retrying"), "{}", rejected.err);
+        }
+    }
+}
+
+#[test]
+fn login_that_pgbouncer_rejects_is_not_retried() {
+    const ERROR_RESPONSE: &[u8] = b"E\0\0\0\x2fSFATAL\0C08P01\0MSASL authentication failed\0\0";
+    let pooler = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("postgres://ada@{}/jobs?sslmode=disable", pooler.local_addr().unwrap());
+    thread::spawn(move || {
+        for mut client in pooler.incoming().map(Result::unwrap) {
+            client.write_all(ERROR_RESPONSE).unwrap();
+            let _ = client.read_to_end(&mut Vec::new());
+        }
+    });
+    let rejected = Site::over(&url).run("--verbose", "echo $run");
+    rejected.assert_exit(121, "").assert_stderr("authentication failed");
+    assert!(!rejected.err.contains("retrying"), "{}", rejected.err);
+}
+
+#[test]
+fn read_only_mysql_server_is_retried_until_it_is_promoted() {
+    let servers = Servers::start("mysql", &[]);
+    let mut admin = mysql::Conn::new(servers.url.as_str()).unwrap();
+    admin.query_drop("SET GLOBAL read_only = 1").unwrap();
+    let site = Site::over(&servers.url);
+    let command = site.start("a", "--verbose", "echo $run");
+    command.wait_for_stderr("retrying");
+    admin.query_drop("SET GLOBAL read_only = 0").unwrap();
+    command.end().assert_exit(0, "1\n").assert_stderr("read-only");
+}
+
+#[test]
+fn postgres_standby_is_retried() {
+    let mut site = Site::over_server("POSTGRES");
+    let url = site.store.take().unwrap();
+    let standby = "options=-cdefault_transaction_read_only%3Don&target_session_attrs=read-write";
+    let separator = if url.contains('?') { '&' } else { '?' };
+    site.store = Some(format!("{url}{separator}{standby}"));
+    let command = site.start("a", "--verbose", "echo $run");
+    command.wait_for_stderr("retrying");
+    command.wait_for_stderr("no server matches target_session_attrs");
 }
 
 #[test]

@@ -9,6 +9,9 @@ use crate::error::{Error, ErrorKind};
 use crate::store::pool::ConnectionFailure;
 use crate::store::sql::retry::SqlFault;
 
+/// Error codes for denied access, a blocked host, an expired password and a locked account.
+const LOGIN_REJECTED: [u16; 10] = [1044, 1045, 1129, 1130, 1698, 1862, 3118, 3955, 4150, 4151];
+
 /// Classifies a failed request to `server`.
 pub(super) fn explain(server: &str, wire_error: WireError) -> SqlFault {
     let error = match wire_error {
@@ -44,7 +47,10 @@ pub(super) fn classify_rejection(server: &str, error: &ServerError<'_>) -> SqlFa
         1040 | 1053 | 1226 | 1152..=1161 | 1203 | 1290 | 1690 | 1792 | 1836 | 1927 | 4031 => {
             SqlFault::broken(Error::store(text))
         }
-        _ => SqlFault::Failed(ConnectionFailure::Rejected(Error::store(text))),
+        _ => {
+            let error = Error::store(text).with_login_rejected(LOGIN_REJECTED.contains(&code));
+            SqlFault::Failed(ConnectionFailure::Rejected(error))
+        }
     };
     fault.with_source(mysql::Error::MySqlError(error.clone().into()))
 }

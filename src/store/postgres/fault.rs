@@ -35,6 +35,9 @@ fn classify(server: &str, error: &tokio_postgres::Error) -> SqlFault {
             SqlFault::Locked(Error::new(ErrorKind::Timeout, text))
         }
         SqlState::CANNOT_CONNECT_NOW => SqlFault::broken(Error::unavailable(text)), // The server is starting up.
+        _ if rejects_login(db_error) => {
+            SqlFault::broken(Error::store(text).with_login_rejected(true))
+        }
         _ if breaks_connection(db_error) => SqlFault::broken(Error::store(text)),
         _ => SqlFault::Failed(ConnectionFailure::Rejected(Error::store(text))),
     }
@@ -52,6 +55,15 @@ fn cause(error: &tokio_postgres::Error) -> String {
 fn breaks_connection(db_error: &DbError) -> bool {
     matches!(db_error.parsed_severity(), Some(Severity::Fatal | Severity::Panic))
         || *db_error.code() == SqlState::READ_ONLY_SQL_TRANSACTION
+}
+
+fn rejects_login(db_error: &DbError) -> bool {
+    match *db_error.code() {
+        SqlState::INVALID_PASSWORD | SqlState::INVALID_AUTHORIZATION_SPECIFICATION => true,
+        // PgBouncer uses this one code for all of its own errors.
+        SqlState::PROTOCOL_VIOLATION => db_error.message().contains("authentication failed"),
+        _ => false,
+    }
 }
 
 const READ_ONLY: &str = "; this server is a standby, or set to read-only; name the primary, or all servers and target_session_attrs=read-write";

@@ -111,6 +111,7 @@ impl RedisConnection {
             Error::store(format!(
                 "Redis at {address} rejected the login ({code}); check user and password in the URL"
             ))
+            .with_login_rejected(true)
         })
     }
 
@@ -327,6 +328,7 @@ pub(super) fn reply_error(address: &Address, server_error: &ServerError) -> Erro
     };
     let (code, details) = (server_error.code(), server_error.details().unwrap_or_default());
     Error::store(format!("Redis at {address} refused: {code} {details}{advice}"))
+        .with_login_rejected(code == "NOAUTH")
         .with_source(redis::RedisError::from(server_error.clone()))
 }
 

@@ -118,12 +118,10 @@ fn once(options: &Options) -> Result<u8, Exit> {
     alone()
 }
 
-/// Opens the store, and retries only while its server is unavailable. Repeating a rejected login
-/// could make the server lock the account.
 fn connect(options: &Options, retry: &mut ConnectRetry) -> Result<Arc<dyn Store>, Error> {
     loop {
         match slot::open_store(options) {
-            Err(error) if error.is_unavailable() => retry.back_off(error)?,
+            Err(error) if error.kind() == ErrorKind::Store => retry.back_off(error)?,
             opened => return opened,
         }
     }

@@ -1,5 +1,5 @@
 //! Retries the first request to the store, so that a job is not skipped just because the store is
-//! restarting.
+//! restarting or failing over.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -35,10 +35,11 @@ impl ConnectRetry {
         self.backoff > MIN_BACKOFF
     }
 
-    /// Sleeps until the next attempt, or returns the error if the time is up.
+    /// Sleeps until the next attempt, or returns the error if the time is up. A rejected login is
+    /// returned immediately, because repeating it could make the server lock the account.
     pub fn back_off(&mut self, error: Error) -> Result<(), Error> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+        if left.is_zero() || error.is_login_rejected() {
             return Err(error);
         }
         if self.reports && !self.has_retried() {
