@@ -68,6 +68,8 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
             Some(reached()).filter(|key| *key > last)
         });
     }
+    let invalidations = Invalidations::open(&fixture.dir);
+    eventually("every kind of call", || invalidations.has_every_call().then_some(()));
     for mut worker in workers {
         worker.kill();
         worker.expect_killed();
@@ -85,7 +87,7 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
     println!("{}: {:?}", fixture.store, caller::check_invariants(caller, &path, reached() + 1));
     let is_sharded = matches!(fixture.store, "memcached" | "redis_cluster");
     Combined::open(&fixture.dir).check_invariants(&table, is_sharded);
-    Invalidations::open(&fixture.dir).check_invariants(&table, is_sharded);
+    invalidations.check_invariants(&table, is_sharded);
 }
 
 /// The worker's main loop.

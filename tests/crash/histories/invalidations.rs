@@ -139,34 +139,36 @@ impl Invalidations {
         Execution { key, process: process::id(), began_at, nonce: random.next() }
     }
 
+    /// Returns whether every key has seen each kind of call, so that the rules aren't vacuous.
+    pub fn has_every_call(&self) -> bool {
+        let kinds: [fn(CallResult) -> bool; 5] = [
+            |result| matches!(result, CallResult::Replayed(_)),
+            |result| matches!(result, CallResult::Failed(_)),
+            |result| matches!(result, CallResult::Renewed(_)),
+            |result| result == CallResult::Forgotten,
+            |result| result == CallResult::Evicted,
+        ];
+        self.events_by_key().iter().all(|events| {
+            kinds.iter().all(|is_kind| events.iter().any(|event| is_kind(event.result)))
+        })
+    }
+
     /// Checks the rules, once all workers are dead.
     pub fn check_invariants(&self, table: &IdempotencyTable, is_sharded: bool) {
+        for (key, events) in KEYS.iter().zip(self.events_by_key()) {
+            println!("{} calls {}", events.len(), key.name);
+            check_history(&events, is_sharded && !key.stale_for.is_zero());
+            let request = key.request(table).stale_for(Duration::ZERO).timeout(MAX_LOCK_TIME);
+            drop(request.begin().expect("a lead or a response"));
+        }
+    }
+
+    fn events_by_key(&self) -> [Vec<Event>; KEYS.len()] {
         let mut events_by_key = KEYS.map(|_| Vec::new());
         for event in self.log.events() {
             events_by_key[event.key].push(event);
         }
-        for (key, events) in KEYS.iter().zip(events_by_key) {
-            check_history(&events, is_sharded && !key.stale_for.is_zero());
-            let request = key.request(table).stale_for(Duration::ZERO).timeout(MAX_LOCK_TIME);
-            drop(request.begin().expect("a lead or a response"));
-
-            let count = |is_counted: fn(CallResult) -> bool| {
-                events.iter().filter(|event| is_counted(event.result)).count()
-            };
-            let replays = count(|result| matches!(result, CallResult::Replayed(_)));
-            let failures = count(|result| matches!(result, CallResult::Failed(_)));
-            let shared = count(|result| matches!(result, CallResult::SharedError(_)));
-            let renewals = count(|result| matches!(result, CallResult::Renewed(_)));
-            let evictions = count(|result| result == CallResult::Evicted);
-            println!(
-                "{}: {replays} replays, {failures} failures, {shared} shared errors, {renewals} renewals, {evictions} evictions",
-                key.name
-            );
-            assert!(
-                ![replays, failures, renewals, evictions].contains(&0),
-                "the history shows nothing"
-            );
-        }
+        events_by_key
     }
 }
 

@@ -31,8 +31,10 @@ impl<E: Serialize + DeserializeOwned> Log<E> {
         assert_eq!((&self.file).write(line.as_bytes()).unwrap(), line.len());
     }
 
+    /// Returns all events, except one that is still being written.
     pub fn events(&self) -> Vec<E> {
         let text = fs::read_to_string(&self.path).unwrap();
-        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+        let lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+        lines.map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 }
