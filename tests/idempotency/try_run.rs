@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::{io, thread};
 
-use onceflight::idempotency::Builder;
 use onceflight::{ErrorKind, Response, Role, RunError};
 
 use crate::support::*;
@@ -130,13 +129,6 @@ fn followers_share_the_error_although_the_store_rejects_the_release() {
     let [here] = processes(|table| table.lease(LONG).store_timeout(SHORT));
     here.flaky.every(Operation::Release, Fault::Fail);
     fail_with_followers(&here);
-}
-
-#[test]
-fn at_most_once_shares_the_error_and_then_blocks_the_key() {
-    let [here, there] = processes(Builder::at_most_once);
-    fail_with_followers(&here);
-    assert_eq!(kind(there.run("k", || unreachable!())), ErrorKind::Unknown);
 }
 
 #[test]

@@ -70,3 +70,10 @@ mutate eviction-loses-its-capacity table::window::tests::large_eviction_neither_
     src/table/window.rs 's/\*partial\.get_or_insert\(0\) \+= victim\.weight\(\);/self.release(victim.weight());/'
 mutate expiry-bounds-lost-on-resize table::slab::tests::expired_responses_are_found_after_moves_and_resizing \
     src/table/expiry_tree.rs 's/\.take\(blocks\)/.take(1)/'
+
+# A replacement that loses to a `forget`.
+mutate old-response-outlives-its-replacement \
+    idempotency::replace::tests::stale_replacement_removes_the_response_that_a_slow_forget_has_not_reached src/idempotency/replace.rs \
+    's/if is_stale &&/if false \&\& is_stale \&\&/'
+mutate replacement-discards-a-later-response idempotency::replace::tests::stale_replacement_spares_a_response_from_after_the_forget \
+    src/idempotency/replace.rs 's/record\.epoch == epoch/record.epoch >= epoch/'
