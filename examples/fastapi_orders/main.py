@@ -1,7 +1,7 @@
 """An API that creates and charges each order once. Start it with `uvicorn main:app`; README.md has sample requests."""
 
 import os
-from typing import Annotated, Iterator, Optional
+from typing import Annotated, Any, Iterator, Optional
 
 import bank
 from fastapi import Depends, FastAPI, HTTPException, Request
@@ -89,7 +89,7 @@ def charge_once(request: Request, order: Order, card: str) -> bank.Charge:
 
 @app.post("/orders/{order}/pay")
 @once(lock="order {order}", repeatable=True)
-def pay(order: int, payment: Payment, request: Request, user: CurrentUser, session: SessionDep) -> dict[str, str]:
+def pay(order: int, payment: Payment, request: Request, user: CurrentUser, session: SessionDep) -> dict[str, Any]:
     found = session.get(Order, order)
     if found is None or found.customer != user:
         raise HTTPException(404)
