@@ -32,6 +32,7 @@ from unittest import mock
 
 from onceflight import InvalidArgument, NothingHappened
 from onceflight._once import leases
+from onceflight._once.readers import Reader
 from onceflight._once.records import Records
 from onceflight._once.work import Work
 
@@ -347,6 +348,13 @@ class WeakIdentities(Views):
             self.log_in("bob")
             self.assertEqual(self.pay(self.path, key).headers["Onceflight-Problem"], "carried-out")
         self.assertEqual(len(self.orders()), 2)
+
+    def test_a_response_without_a_digest_of_the_headers_is_replayed(self):
+        """Release 0.1.1 stores only the first two digests."""
+        digests = Reader.digests
+        with mock.patch.object(Reader, "digests", lambda *arguments: digests(*arguments)[:2]):
+            first = self.pay(self.path, headers={"X-Token": "ada"})
+        self.assertEqual(self.pay(self.path, headers={"X-Token": "ada"}).text, first.text)
 
     def test_another_token_in_the_same_session_cant_read_the_response(self):
         replies = [self.pay(self.path, headers={"Authorization": token}) for token in ("ada", "bob", "ada")]

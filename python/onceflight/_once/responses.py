@@ -15,7 +15,7 @@ OWNER = "Onceflight-Owner"
 """A stored header that is never sent. It identifies the caller that may read the response."""
 READERS = "Onceflight-Readers"
 """A stored header that is never sent. If several people may share the owner's identity, the header lists digests of the
-owner's credentials and session. A retry must match one of them (see ``readers``).
+owner's credentials and session. A retry must match them (see ``readers``).
 """
 
 ROUTE_PROBLEMS = {
@@ -72,7 +72,7 @@ def ownership(request: NamedRequest, response: Answer) -> Headers:
     """Returns the headers that are stored with a response to restrict its readers."""
     headers = [(OWNER, request.owner)] if request.owner else []
     if request.initial_digest is not None:
-        headers.append((READERS, f"{request.initial_digest} {request.reader.final_digest(response.headers)}"))
+        headers.append((READERS, " ".join(request.reader.digests(response.headers))))
     return headers
 
 
@@ -82,7 +82,7 @@ def replay(request: NamedRequest, stored: StoredResponse) -> Answer:
     response = rules.replay_stored(request.native, stored.status, stored.data)
     owners, readers = _header_values(response, OWNER), _header_values(response, READERS)
     has_other_owner = bool(owners) and owners != [request.owner] and not (readers and request.is_owned_by_cookies)
-    has_other_session = bool(readers) and request.reader.initial_digest not in readers[-1].split()
+    has_other_session = bool(readers) and not request.reader.matches(readers[-1].split())
     if request.has_route_key:
         if has_other_owner or has_other_session:
             return rejection(request, NotKept.code if has_other_owner else CARRIED_OUT)
