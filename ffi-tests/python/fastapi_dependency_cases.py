@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session
 from sqlalchemy.pool import NullPool
 
 from onceflight._once import attempts, leases
+from onceflight._once.records import Records
 from onceflight._once.work import Work
 from onceflight.fastapi import once, provider_key
 
@@ -243,6 +244,19 @@ class Locks(Clinic):
             self.assertEqual(self.book("2").status_code, 200)
         has_paid.set()
         self.assert_second_tab_is_rejected(tabs[0].result())
+
+    def test_such_a_check_is_not_trusted_if_the_holder_then_crashes(self):
+        claim, settle = Records.claim, Work._settle
+
+        def claim_without_lease(records, name, token, lease, *arguments):
+            return claim(records, name, token, 0, *arguments)
+
+        def crash_after_payment(work, *arguments):
+            return work._lease.end() if work.response else settle(work, *arguments)
+
+        with mock.patch.object(Records, "claim", claim_without_lease), mock.patch.object(leases, "LEASE", PATIENCE):
+            with mock.patch.object(Work, "_settle", crash_after_payment):
+                self.test_a_check_just_before_the_holders_commit_is_not_trusted()
 
     def test_requests_in_sequence_are_not_rejected(self):
         self.serve(check=lambda: None, lock="slot {slot}", repeatable=True)
