@@ -80,7 +80,10 @@ def result_of(ending: Command) -> str:
 def text_of(result: object) -> str:
     if result is onceflight.BYPASS:
         return "bypass"
-    return result.data.decode() if isinstance(result, Response) else str(result)
+    if isinstance(result, Response):
+        # The adapter completes with status 0, so any other response is the package's reference to an object.
+        return result.data.decode() if result.status == 0 else "object reference"
+    return str(result)
 
 
 def settlement(lead: Lead, ending: Command) -> Callable[[], object]:
