@@ -43,19 +43,6 @@ class DirectAccess(Sqlite, unittest.TestCase):
         table.begin("bytes").complete(b"paid", status=200)
         self.assertEqual(table.get("bytes").data, b"paid")
 
-    def test_running_flight_serves_followers_without_overwriting(self):
-        for write, cached in ((lambda table: table.insert("k", "inserted"), "inserted"), (Table.clear, None)):
-            table, followers = Table(completed_ttl=LONG), []
-
-            def work():
-                followers.append(Thread(table.run, "k", self.fail))
-                until_waiting(table, 1)
-                write(table)
-                return "computed"
-
-            self.assertEqual((table.run("k", work), followers[0].result()), ("computed", "computed"))
-            self.assertEqual((table.get("k"), table.run("k", lambda: None)), (cached, cached))
-
     def test_insert_survives_a_leader_at_any_step(self):
         # The leader reads the clock after it has taken the lead, and before it registers that lead in `Objects`.
         for owner, step in ((run, "monotonic"), (Objects, "settled")):

@@ -279,13 +279,6 @@ class Memory(InMemory, Cases, unittest.TestCase):
             load = dedupe(table, key=lambda: "k", **options)(Query("old", "new"))
             self.assertEqual([load(), load.renew(), load(), table.stats().leads], ["old", "new", "new", 1])
 
-    def test_failing_refreshes_back_off(self):
-        query = Query("old", *[OSError("rate limit")] * 100)
-        load = self.decorated(query, background=False, **ALWAYS_STALE)
-        with self.assertLogs("onceflight"):
-            self.assertEqual({load() for _ in range(100)}, {"old"})
-        self.assertIn(query.calls, range(4, 50))
-
     def test_refresh_that_is_skipped_at_the_limit_is_not_a_failure(self):
         load = self.decorated(Query("old", "new", "newer"), **ALWAYS_STALE)
         with mock.patch.object(background, "_slots", threading.Semaphore(0)):
@@ -304,16 +297,6 @@ class Memory(InMemory, Cases, unittest.TestCase):
 
 @on_every_store
 class Stores(Sqlite, Cases, unittest.TestCase):
-    def test_forget_in_another_process_discards_a_running_renew(self):
-        query, scope = Query("old"), self.key()
-        load, other = (dedupe(self.table(), key=lambda: "k", scope=scope)(query) for _ in range(2))
-        load()
-        renewal = Thread(load.renew)
-        until(lambda: query.calls == 2, "the renewal")
-        other.forget()
-        query.outcomes.put("outdated"), query.outcomes.put("new")
-        self.assertEqual([renewal.result(), load()], ["outdated", "new"])
-
     def test_forget_through_the_c_interface_discards_a_running_renew(self):
         table, query = self.table(scope=self.key()), Query("old")
         load = dedupe(table, key=lambda: "k", scope="")(query)

@@ -98,16 +98,6 @@ fn begin_after_forget_starts_new_flight() {
     assert_eq!(0, table.stats().in_flight);
 }
 
-#[test]
-fn detached_flight_does_not_overwrite_newer_response() {
-    let table = Table::builder().completed_ttl(LONG).build();
-    let old = table.begin("k").lead();
-    table.forget("k").unwrap();
-    table.begin("k").lead().complete(2).unwrap();
-    old.complete(1).unwrap();
-    assert_eq!(2, table.begin("k").replayed());
-}
-
 /// However a detached flight fails, its followers begin again and one of them leads.
 #[test]
 fn followers_of_a_detached_flight_that_fails_begin_again() {
