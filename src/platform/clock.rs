@@ -1,7 +1,7 @@
 //! The monotonic clock for leases, TTLs and deadlines.
 //!
-//! The clock cannot be set, and on Linux it keeps running while the machine is suspended. Under the
-//! model checker, it advances only when a model calls `advance`.
+//! The clock cannot be set, and on Linux and macOS it keeps running while the machine is suspended.
+//! Under the model checker, it advances only when a model calls `advance`.
 
 use std::time::Duration;
 
@@ -127,7 +127,22 @@ fn read(clock: libc::clockid_t) -> Timestamp {
     nanos
 }
 
-#[cfg(all(not(onceflight_shuttle), not(target_os = "linux")))]
+#[cfg(all(not(onceflight_shuttle), unix, not(target_os = "linux")))]
+mod real {
+    use super::{Timestamp, read};
+
+    /// On macOS, `Instant` uses `CLOCK_UPTIME_RAW`, which stops during sleep. `CLOCK_MONOTONIC`
+    /// keeps running there.
+    pub(crate) fn now() -> Timestamp {
+        read(libc::CLOCK_MONOTONIC)
+    }
+
+    pub(super) fn coarse_now() -> Timestamp {
+        now()
+    }
+}
+
+#[cfg(all(not(onceflight_shuttle), not(unix)))]
 mod real {
     use super::{Timestamp, span};
     use std::sync::LazyLock;
@@ -145,8 +160,8 @@ mod real {
 }
 
 /// Returns the nanoseconds since boot, on a monotonic clock shared by all processes. The clock
-/// includes the time spent suspended on Linux, but might not include it on other Unix systems.
-/// Other systems use the wall clock.
+/// includes the time spent suspended on Linux and macOS, but might not include it on other Unix
+/// systems. Windows uses the wall clock.
 #[cfg(feature = "sqlite")]
 pub(crate) fn uptime() -> u64 {
     #[cfg(target_os = "linux")]
@@ -157,16 +172,45 @@ pub(crate) fn uptime() -> u64 {
     return span(std::time::UNIX_EPOCH.elapsed().unwrap_or_default());
 }
 
-/// Identifies the boot from which [`uptime`] counts. Returns zeros on systems other than Linux.
+/// Identifies the boot from which [`uptime`] counts. Returns zeros if the system cannot distinguish
+/// boots.
 #[cfg(feature = "sqlite")]
 pub(crate) fn boot_id() -> std::io::Result<[u8; 16]> {
-    if cfg!(not(target_os = "linux")) {
-        return Ok([0; 16]);
+    if cfg!(target_os = "linux") {
+        let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+        return parse_uuid(&text).ok_or_else(|| std::io::Error::other("no UUID"));
     }
-    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+    // A sandbox may deny the query, and the store works without an ID until the next reboot.
+    #[cfg(target_vendor = "apple")]
+    if let Some(id) = boot_session_uuid() {
+        return Ok(id);
+    }
+    Ok([0; 16])
+}
+
+/// Returns the UUID that Apple's kernel generates at each boot. Sleep and hibernation preserve it.
+#[cfg(all(feature = "sqlite", target_vendor = "apple"))]
+#[allow(unsafe_code)] // The standard library has no sysctl.
+fn boot_session_uuid() -> Option<[u8; 16]> {
+    let name = c"kern.bootsessionuuid";
+    let mut text = [0_u8; 64];
+    let mut length = text.len();
+    // SAFETY: The name is NUL-terminated, and `text` is valid for writes of `length` bytes.
+    let status = unsafe {
+        let buffer = text.as_mut_ptr().cast();
+        libc::sysctlbyname(name.as_ptr(), buffer, &raw mut length, std::ptr::null_mut(), 0)
+    };
+    if status != 0 {
+        return None;
+    }
+    parse_uuid(std::ffi::CStr::from_bytes_until_nul(&text).ok()?.to_str().ok()?)
+}
+
+#[cfg(feature = "sqlite")]
+fn parse_uuid(text: &str) -> Option<[u8; 16]> {
     let digits: String = text.trim().split('-').collect();
     let id = if digits.len() == 32 { u128::from_str_radix(&digits, 16).ok() } else { None };
-    id.map(u128::to_be_bytes).ok_or_else(|| std::io::Error::other("no UUID"))
+    id.map(u128::to_be_bytes)
 }
 
 /// The virtual clock of a model, and its timed waiters.
@@ -255,5 +299,24 @@ pub(crate) mod model {
             let due = clock.sleepers.iter().filter(|sleeper| sleeper.1 <= now);
             due.map(|sleeper| Arc::clone(&sleeper.2)).collect()
         })
+    }
+}
+
+#[cfg(all(test, feature = "sqlite"))]
+mod tests {
+    use super::{boot_id, parse_uuid};
+
+    #[test]
+    fn boot_ids_of_linux_and_macos_are_parsed() {
+        let id = Some(0x0a1b_2c3d_4e5f_6071_8293_a4b5_c6d7_e8f9_u128.to_be_bytes());
+        assert_eq!(parse_uuid("0a1b2c3d-4e5f-6071-8293-a4b5c6d7e8f9\n"), id);
+        assert_eq!(parse_uuid("0A1B2C3D-4E5F-6071-8293-A4B5C6D7E8F9"), id);
+        assert_eq!(parse_uuid(""), None);
+    }
+
+    #[test]
+    fn linux_and_macos_have_a_boot_id() {
+        let has_id = boot_id().unwrap() != [0; 16];
+        assert_eq!(has_id, cfg!(any(target_os = "linux", target_vendor = "apple")));
     }
 }

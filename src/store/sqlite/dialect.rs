@@ -65,7 +65,7 @@ fn text(statement: SqlStatement) -> String {
 }
 
 fn clocks() -> NamedValues {
-    // If /proc is hidden, boots cannot be distinguished, as on systems other than Linux.
+    // If /proc is hidden, boots cannot be distinguished, as on Windows.
     static BOOT: Lazy<[u8; 16]> = Lazy::new(|| clock::boot_id().unwrap_or([0; 16]));
     let times = Times::now(*BOOT);
     let before = times.wall - times::millis(grace()).unwrap_or(0);

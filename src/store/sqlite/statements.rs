@@ -86,6 +86,9 @@ macro_rules! owned_by_lead {
 /// | `:expires` | Expiry of the response on the clock of `:wall`, or NULL for never |
 /// | `:status`, `:body` | The response: a 32-bit integer and bytes |
 ///
+/// On macOS, `:boot` is the sysctl `kern.bootsessionuuid` and `:now` is `CLOCK_MONOTONIC`. On
+/// Windows, `:boot` is all zeros and `:now` counts from the Unix epoch.
+///
 /// A lead needs no lease if it is claimed and settled in the same transaction.
 ///
 /// ```
