@@ -22,6 +22,13 @@ fn main() {
     // Without a rule, Cargo would rerun the script whenever any file of the package changes.
     println!("cargo::rerun-if-env-changed=ONCEFLIGHT_HEADER_OUT");
 
+    if env::var_os("CARGO_FEATURE_CLI").is_some() && !is_unix() {
+        println!(
+            "cargo::error=the `onceflight` command (feature `cli`) runs only on Unix; on Windows, \
+             install it in WSL, or build the library without this feature"
+        );
+    }
+
     #[cfg(feature = "header")]
     generate_headers(&package);
 
@@ -30,8 +37,13 @@ fn main() {
         copy_header(&package, copy.as_ref());
     }
     if has_c_abi || is_c_package {
-        set_linker_flags();
+        set_linker_flags(is_c_package);
     }
+}
+
+/// Returns whether the target, which may differ from the host, is a Unix system.
+fn is_unix() -> bool {
+    env::var_os("CARGO_CFG_UNIX").is_some()
 }
 
 fn cargo_var(name: &str) -> String {
@@ -63,15 +75,20 @@ fn copy_header(package: &Path, copy: &Path) {
     fs::write(copy, text).expect("cannot write to ONCEFLIGHT_HEADER_OUT");
 }
 
-fn set_linker_flags() {
+fn set_linker_flags(is_c_package: bool) {
+    if cargo_var("CARGO_CFG_TARGET_VENDOR") == "apple" {
+        // The default install name is the path in the build directory.
+        if is_c_package {
+            println!("cargo::rustc-link-arg-cdylib=-Wl,-install_name,@rpath/libonceflight.dylib");
+        }
+    } else if is_unix() {
+        // The library's threads and thread-local destructors outlive `dlclose`. The linkers of
+        // macOS and Windows have no such flag, so src/platform/dylib.rs pins the library there.
+        println!("cargo::rustc-link-arg=-Wl,-z,nodelete");
+    }
     // Without a soname, programs would record the path that they were linked with.
     if cargo_var("CARGO_CFG_TARGET_OS") == "linux" {
         let major = cargo_var("CARGO_PKG_VERSION_MAJOR");
         println!("cargo::rustc-link-arg=-Wl,-soname,libonceflight.so.{major}");
-    }
-    // The library's threads and thread-local destructors outlive `dlclose`. Apple's linker has no
-    // such flag, so src/platform/dylib.rs keeps the library loaded there.
-    if cargo_var("CARGO_CFG_TARGET_VENDOR") != "apple" {
-        println!("cargo::rustc-link-arg=-Wl,-z,nodelete");
     }
 }

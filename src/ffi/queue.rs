@@ -9,16 +9,13 @@
 //! | ready | also in `ready` | `CompletionQueue::next` takes its follower and polls it |
 //! | polled | in `waits`, without its follower | It yields an event, or has to wait again |
 //!
-//! The pipe contains one byte while `ready` is not empty, so that its descriptor is readable. Some
-//! event loops consume that byte. The queue therefore reads the pipe without blocking, and writes
-//! the byte again if events remain.
+//! The notifier holds one byte while `ready` is not empty, so that its descriptor is readable. Some
+//! event loops consume that byte. The queue therefore writes the byte again if events remain.
 //!
 //! Lock order: the queue's mutex, then the mutex of a flight's waiters. Followers are polled and
 //! dropped with the queue unlocked, because both operations lock the table.
 
 use std::collections::BTreeMap;
-use std::io::{PipeReader, PipeWriter, Read, Write};
-use std::os::fd::AsRawFd;
 use std::sync::{Arc, Weak};
 
 use super::backend::{EventFollower, Table};
@@ -38,6 +35,7 @@ use super::table::{onceflight_lead, onceflight_table, table_ref};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::platform::fork;
+use crate::platform::notifier::Notifier;
 use crate::platform::sync::{Condvar, Mutex, MutexGuard};
 use crate::platform::timer::{Timer, TimerKind};
 use crate::response::Response;
@@ -53,8 +51,8 @@ pub(super) struct CompletionQueue {
     /// waited on `not_empty`, one of them could consume a notification that was meant for a caller
     /// of `next`.
     polled: Condvar,
-    /// A queue for blocking threads has no pipe.
-    pipe: Option<(PipeReader, PipeWriter)>,
+    /// A queue for blocking threads has no notifier.
+    notifier: Option<Notifier>,
     generation: u64,
 }
 
@@ -69,7 +67,7 @@ struct State {
     ready: BTreeMap<u64, WaitId>,
     /// The last sequence number that was given to a wait or to an entry of `ready`.
     last: u64,
-    /// Whether the queue has written the byte to the pipe and not read it back. The event loop may
+    /// Whether the queue has written the notifier's byte and not read it back. The event loop may
     /// have consumed the byte in the meantime.
     signalled: bool,
     freed: bool,
@@ -127,23 +125,22 @@ impl CompletionQueue {
     }
 
     fn signal(&self, state: &mut MutexGuard<'_, State>) {
-        if let Some((_, writer)) = &self.pipe
+        if let Some(notifier) = &self.notifier
             && !state.signalled
         {
-            state.signalled = (&*writer).write_all(&[1]).is_ok();
+            state.signalled = notifier.notify().is_ok();
         }
     }
 
-    /// Updates the pipe after a wait has been removed from `ready`. The pipe stays readable if
-    /// other waits are ready.
+    /// Updates the notifier after a wait has been removed from `ready`. The descriptor stays
+    /// readable if other waits are ready.
     fn update_signal(&self, state: &mut MutexGuard<'_, State>) {
-        let Some((reader, _)) = &self.pipe else { return };
+        let Some(notifier) = &self.notifier else { return };
         if !state.ready.is_empty() {
-            state.signalled &= has_byte(reader);
+            state.signalled &= notifier.is_readable();
             self.signal(state);
-        } else if state.signalled {
-            // If this fails, the event loop has read the byte.
-            let _ = (&*reader).read(&mut [0; 8]);
+        } else if state.signalled || !Notifier::IS_SYNCHRONOUS {
+            notifier.drain();
             state.signalled = false;
         }
     }
@@ -228,17 +225,13 @@ impl CompletionQueue {
                 continue;
             }
             if clock::passed(deadline) {
+                // A byte that arrived after its event was taken would keep the descriptor readable.
+                self.update_signal(&mut state);
                 return Err(CallFailure::new(ONCEFLIGHT_E_TIMEOUT, "no event arrived in time"));
             }
             state = self.not_empty.wait(state, until);
         }
     }
-}
-
-fn has_byte(reader: &PipeReader) -> bool {
-    let mut reader = libc::pollfd { fd: reader.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-    // SAFETY: the array is one local entry, whose descriptor the queue keeps open.
-    unsafe { libc::poll(&raw mut reader, 1, 0) == 1 }
 }
 
 impl State {
@@ -280,20 +273,13 @@ pub unsafe extern "C" fn onceflight_queue_new(queue: *mut *mut onceflight_queue)
     // SAFETY: the caller follows the header's rules for pointers.
     unsafe {
         create_queue(queue, || {
-            let (reader, writer) = std::io::pipe().map_err(|error| {
+            let notifier = Notifier::new().map_err(|error| {
                 let detail = format!(
-                    "the queue can't make a pipe ({error}); the process may have too many open files"
+                    "the queue can't create its descriptor ({error}); the process may have too many open files"
                 );
                 CallFailure::from(Error::new(ErrorKind::Overloaded, detail))
             })?;
-            // SAFETY: `reader` owns the descriptor, so it is open.
-            if libc::fcntl(reader.as_raw_fd(), libc::F_SETFL, libc::O_NONBLOCK) == -1 {
-                let error = std::io::Error::last_os_error();
-                return Err(CallFailure::invalid(format!(
-                    "the queue's pipe can't be used: {error}"
-                )));
-            }
-            Ok(Some((reader, writer)))
+            Ok(Some(notifier))
         })
     }
 }
@@ -310,7 +296,7 @@ pub unsafe extern "C" fn onceflight_queue_new_blocking(queue: *mut *mut onceflig
 /// `queue` is NULL or writable.
 unsafe fn create_queue(
     queue: *mut *mut onceflight_queue,
-    pipe: impl FnOnce() -> Result<Option<(PipeReader, PipeWriter)>, CallFailure>,
+    notifier: impl FnOnce() -> Result<Option<Notifier>, CallFailure>,
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller upholds this function's safety contract.
@@ -320,7 +306,7 @@ unsafe fn create_queue(
             state: Mutex::new(State::default()),
             not_empty: Condvar::default(),
             polled: Condvar::default(),
-            pipe: pipe()?,
+            notifier: notifier()?,
             generation: fork::register(),
         };
         out.put(Box::into_raw(Box::new(onceflight_queue(Arc::new(created)))));
@@ -337,7 +323,7 @@ unsafe fn create_queue(
 pub unsafe extern "C" fn onceflight_queue_fd(queue: *const onceflight_queue) -> std::ffi::c_int {
     // SAFETY: the queue is NULL or live.
     let queue = unsafe { queue.as_ref() };
-    queue.and_then(|queue| queue.0.pipe.as_ref()).map_or(-1, |(reader, _)| reader.as_raw_fd())
+    queue.and_then(|queue| queue.0.notifier.as_ref()).map_or(-1, Notifier::fd)
 }
 
 /// Takes the next event, waiting up to `timeout_ms`, which may be 0 or ONCEFLIGHT_FOREVER.

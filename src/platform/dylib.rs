@@ -8,53 +8,54 @@
 //! Compiler flags cannot replace pinning, because several modules may contain a copy of the same
 //! C++ template, and no flag reliably controls which copy the loader uses.
 
+use std::ffi::c_void;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Addresses in modules that are already pinned. Zero marks a free slot.
+static PINNED: [AtomicUsize; 512] = [const { AtomicUsize::new(0) }; 512];
+
+/// Pins the module that contains `address`. Returns `false` if the dynamic loader refuses to
+/// pin the module.
+pub(crate) fn keep(address: *const c_void) -> bool {
+    let here = address.addr();
+    // When `PINNED` is full, every call with an address that it lacks queries the loader.
+    let known = PINNED.iter().map(|pinned| pinned.load(Ordering::Relaxed));
+    if known.take_while(|pinned| *pinned != 0).any(|pinned| pinned == here) {
+        return true;
+    }
+    let Some((start, module)) = loader::module_of(address) else { return true };
+    let pinned = is_pinned(start) || loader::pin(module);
+    if pinned {
+        add(start);
+        add(here);
+    }
+    pinned
+}
+
+/// Pins the module that contains this library, because the library's threads outlive a `dlclose`.
+pub(crate) fn pin_self() {
+    keep(PINNED.as_ptr().cast());
+}
+
+fn is_pinned(address: usize) -> bool {
+    PINNED.iter().any(|pinned| pinned.load(Ordering::Relaxed) == address)
+}
+
+fn add(address: usize) {
+    for pinned in &PINNED {
+        match pinned.compare_exchange(0, address, Ordering::Relaxed, Ordering::Relaxed) {
+            Err(other) if other != address => {}
+            _ => return,
+        }
+    }
+}
+
 #[cfg(unix)]
-#[allow(unsafe_code)] // the standard library has no dynamic loader
+#[allow(unsafe_code)] // The standard library has no dynamic loader.
 mod loader {
-    use std::ffi::{c_char, c_int, c_void};
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::ffi::{c_char, c_void};
 
-    /// Addresses in modules that are already pinned. Zero marks a free slot.
-    static PINNED: [AtomicUsize; 512] = [const { AtomicUsize::new(0) }; 512];
-
-    /// Pins the module that contains `address`. Returns `false` if the dynamic loader refuses to
-    /// pin the module.
-    pub(crate) fn keep(address: *const c_void) -> bool {
-        let here = address.addr();
-        // When `PINNED` is full, every call with an address that it lacks queries the loader.
-        let known = PINNED.iter().map(|pinned| pinned.load(Ordering::Relaxed));
-        if known.take_while(|pinned| *pinned != 0).any(|pinned| pinned == here) {
-            return true;
-        }
-        let Some((start, file)) = module_of(address) else { return true };
-        let pinned = is_pinned(start) || pin(file);
-        if pinned {
-            add(start);
-            add(here);
-        }
-        pinned
-    }
-
-    /// Pins the module that contains this library, because the library's threads outlive a
-    /// `dlclose`.
-    pub(crate) fn pin_self() {
-        keep(PINNED.as_ptr().cast());
-    }
-
-    fn is_pinned(address: usize) -> bool {
-        PINNED.iter().any(|pinned| pinned.load(Ordering::Relaxed) == address)
-    }
-
-    fn add(address: usize) {
-        for pinned in &PINNED {
-            match pinned.compare_exchange(0, address, Ordering::Relaxed, Ordering::Relaxed) {
-                Err(other) if other != address => {}
-                _ => return,
-            }
-        }
-    }
-
-    fn pin(file: *const c_char) -> bool {
+    pub(super) fn pin(file: *const c_char) -> bool {
         let flags = libc::RTLD_LAZY | libc::RTLD_NOLOAD | libc::RTLD_NODELETE;
         // SAFETY: The module has called this library, so it is loaded and its name is valid.
         unsafe { file.is_null() || !libc::dlopen(file, flags).is_null() }
@@ -63,7 +64,9 @@ mod loader {
     /// Returns the start address and name of the module that contains `address`. The name is null
     /// for the main program, which is never unloaded.
     #[cfg(target_os = "linux")]
-    fn module_of(address: *const c_void) -> Option<(usize, *const c_char)> {
+    pub(super) fn module_of(address: *const c_void) -> Option<(usize, *const c_char)> {
+        use std::ffi::c_int;
+
         struct Search {
             address: usize,
             is_first: bool,
@@ -104,7 +107,7 @@ mod loader {
     }
 
     #[cfg(not(target_os = "linux"))]
-    fn module_of(address: *const c_void) -> Option<(usize, *const c_char)> {
+    pub(super) fn module_of(address: *const c_void) -> Option<(usize, *const c_char)> {
         // SAFETY: All-zero bytes are a valid `Dl_info`, and `dladdr` writes only to that local.
         unsafe {
             let mut here: libc::Dl_info = std::mem::zeroed();
@@ -124,13 +127,36 @@ mod loader {
     }
 }
 
-#[cfg(not(unix))]
+#[cfg(windows)]
+#[allow(unsafe_code)] // The standard library has no dynamic loader.
 mod loader {
-    pub(crate) fn keep(_: *const std::ffi::c_void) -> bool {
-        true
+    use std::ffi::c_void;
+
+    // These are the flags `GET_MODULE_HANDLE_EX_FLAG_*`.
+    const PIN: u32 = 0x1;
+    const UNCHANGED_REFCOUNT: u32 = 0x2;
+    const FROM_ADDRESS: u32 = 0x4;
+
+    #[link(name = "kernel32")]
+    unsafe extern "system" {
+        fn GetModuleHandleExW(flags: u32, address: *const c_void, found: *mut *const c_void)
+        -> i32;
     }
 
-    pub(crate) fn pin_self() {}
-}
+    pub(super) fn pin(module: *const c_void) -> bool {
+        handle_of(module, PIN).is_some()
+    }
 
-pub(crate) use loader::*;
+    /// Returns the start address and handle of the module that contains `address`.
+    pub(super) fn module_of(address: *const c_void) -> Option<(usize, *const c_void)> {
+        handle_of(address, UNCHANGED_REFCOUNT).map(|module| (module.addr(), module))
+    }
+
+    /// Returns a module's handle, which is also its start address.
+    fn handle_of(address: *const c_void, flag: u32) -> Option<*const c_void> {
+        let mut module = std::ptr::null();
+        // SAFETY: The loader does not dereference the address, and `module` is valid for writes.
+        let found = unsafe { GetModuleHandleExW(FROM_ADDRESS | flag, address, &raw mut module) };
+        (found != 0).then_some(module)
+    }
+}

@@ -9,5 +9,7 @@ pub(crate) fn register(call: extern "C" fn()) {
     unsafe { libc::atexit(call) };
 }
 
+/// Does nothing. Windows terminates all other threads before it runs the exit handlers of a DLL, so
+/// a handler could not wait for them.
 #[cfg(not(unix))]
 pub(crate) fn register(_: extern "C" fn()) {}

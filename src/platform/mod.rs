@@ -8,6 +8,8 @@ pub(crate) mod clock;
 pub(crate) mod dylib;
 mod exit;
 pub(crate) mod fork;
+#[cfg(feature = "capi-core")]
+pub(crate) mod notifier;
 #[cfg(feature = "store")]
 pub(crate) mod oneshot;
 pub(crate) mod runtime;

@@ -246,7 +246,7 @@ mod system {
     }
 
     pub(super) fn describe(id: u32) -> String {
-        format!("thread number {id} of those that have called onceflight")
+        format!("the thread that was number {id} to call onceflight")
     }
 }
 

@@ -7,8 +7,8 @@ dies.
 
 from __future__ import annotations
 
-import fcntl
 import os
+import sys
 import time
 import weakref
 from contextlib import suppress
@@ -39,7 +39,7 @@ class Lease:
             try:
                 for lead in leads:
                     self._files.append(open(_path(database.file, lead.epoch), "wb"))
-                    fcntl.flock(self._files[-1], fcntl.LOCK_EX)
+                    _lock_file(self._files[-1])
             except OSError as error:
                 database.log.warning("%s can't create the lock file that shows it is running: %s", note, error)
         if database.file != "":
@@ -88,19 +88,14 @@ class Lease:
         self._has_ended = True
         scheduler.cancel(self._heartbeat)
         for file in self._files:
-            # The file is unlinked, because closing it doesn't release a lock that a forked child has inherited.
-            with suppress(OSError):
-                os.unlink(file.name)
-            file.close()
+            _unlock_file(file)
 
 
 def is_locked(database: Optional[str], epoch: int) -> bool:
     """Returns whether a leader holds its lock file beside this SQLite database. Removes the file of a dead leader."""
     try:
         if database:
-            with open(_path(database, epoch), "rb") as file:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-                os.unlink(file.name)
+            _remove_unless_locked(_path(database, epoch))
     except OSError as error:
         return isinstance(error, BlockingIOError)
     return False
@@ -108,3 +103,40 @@ def is_locked(database: Optional[str], epoch: int) -> bool:
 
 def _path(database: str, epoch: int) -> str:
     return f"{database}-onceflight-{epoch}"
+
+
+if sys.platform == "win32":
+    _ERROR_SHARING_VIOLATION = 32
+
+    def _lock_file(file: IO[bytes]) -> None:
+        """Does nothing. Windows refuses to remove an open file, so opening the file has already locked it."""
+
+    def _unlock_file(file: IO[bytes]) -> None:
+        file.close()
+        with suppress(OSError):
+            os.unlink(file.name)
+
+    def _remove_unless_locked(path: str) -> None:
+        try:
+            os.unlink(path)
+        except PermissionError as error:
+            if error.winerror == _ERROR_SHARING_VIOLATION:
+                raise BlockingIOError(path) from error
+            raise
+
+else:
+    import fcntl
+
+    def _lock_file(file: IO[bytes]) -> None:
+        fcntl.flock(file, fcntl.LOCK_EX)
+
+    def _unlock_file(file: IO[bytes]) -> None:
+        # The file is unlinked, because closing it doesn't release a lock that a forked child has inherited.
+        with suppress(OSError):
+            os.unlink(file.name)
+        file.close()
+
+    def _remove_unless_locked(path: str) -> None:
+        with open(path, "rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            os.unlink(path)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import socket
+import weakref
 from ctypes import byref
-from typing import Dict, Optional
+from typing import Callable, Dict, Optional
 
 from .. import _native
 from .._native import PENDING, Core, Queue, failure, quick
@@ -26,6 +28,7 @@ class Pump:
         self._queue = Queue()
         self._tags = itertools.count(1)
         self._waits: Dict[int, asyncio.Future[Grant]] = {}
+        self._socket_reader: Optional[_SocketReader] = None
 
     async def begin(self, request: _native.Request, grant: Grant, name: bytes) -> Grant:
         """Calls the native ``begin``, and waits for the leader if there is one.
@@ -82,7 +85,7 @@ class Pump:
     async def _wait(self, tag: int, wait: Optional[Wait] = None) -> Grant:
         loop = asyncio.get_running_loop()
         if not self._waits:
-            loop.add_reader(self._queue.fd, self._drain)
+            self._add_reader(loop)
         future = self._waits[tag] = loop.create_future()
         periodic = _PeriodicCheck(wait, future) if wait is not None else None
         try:
@@ -100,8 +103,21 @@ class Pump:
             if self._waits.pop(tag, None) is not None:
                 self._queue.leave(tag)
             if not self._waits and not loop.is_closed():
-                loop.remove_reader(self._queue.fd)
+                self._remove_reader(loop)
             del future
+
+    def _add_reader(self, loop: asyncio.AbstractEventLoop) -> None:
+        try:
+            loop.add_reader(self._queue.fd, self._drain)
+        except NotImplementedError:
+            self._socket_reader = self._socket_reader or _SocketReader(self._queue.fd)
+            self._socket_reader.start(loop, self._drain)
+
+    def _remove_reader(self, loop: asyncio.AbstractEventLoop) -> None:
+        if self._socket_reader is None:
+            loop.remove_reader(self._queue.fd)
+        else:
+            self._socket_reader.stop()
 
     def _drain(self) -> None:
         while True:
@@ -121,6 +137,38 @@ class Pump:
                 grant.spare()
             else:
                 future.set_result(grant)
+
+
+class _SocketReader:
+    """Replaces ``add_reader`` on the default event loop of Windows, which can only wait for a read to complete.
+
+    The queue's descriptor is a socket there, and the queue allows an event loop to read from it.
+    """
+
+    def __init__(self, fd: int) -> None:
+        self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM, fileno=socket.dup(fd))
+        self._socket.setblocking(False)
+        self._read: Optional[asyncio.Task[bytes]] = None
+        weakref.finalize(self, self._socket.close)
+
+    def start(self, loop: asyncio.AbstractEventLoop, drain: Callable[[], None]) -> None:
+        """Calls ``drain`` after each read, until ``stop`` is called."""
+
+        def on_read(read: asyncio.Task[bytes]) -> None:
+            # A program that cancels all tasks also cancels the read. It is restarted, because a task that ignores its
+            # own cancellation would otherwise wait forever.
+            if read is self._read:
+                self.start(loop, drain)
+                drain()
+
+        self.stop()
+        self._read = loop.create_task(loop.sock_recv(self._socket, 8))
+        self._read.add_done_callback(on_read)
+
+    def stop(self) -> None:
+        if self._read is not None:
+            self._read.cancel()
+            self._read = None
 
 
 class _PeriodicCheck:

@@ -163,7 +163,12 @@ impl PostgresAddress {
         socket.set_nonblocking(true)?;
         let options = SockRef::from(&socket);
         if config.get_keepalives() {
-            options.set_tcp_keepalive(&keepalive(config))?;
+            // Older versions of Windows reject some of the settings. The connection still works, but
+            // detects a dead server later.
+            let configured = options.set_tcp_keepalive(&keepalive(config));
+            if cfg!(not(windows)) {
+                configured?;
+            }
         }
         #[cfg(target_os = "linux")]
         options.set_tcp_user_timeout(config.get_tcp_user_timeout().copied())?;

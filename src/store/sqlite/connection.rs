@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 use rusqlite::{Connection, OpenFlags};
 
 use super::fault::{FLAGS, SqliteFault, is_busy};
-use super::path_checks::has_wal;
 use super::query::RecordOps;
 use super::registry::{self, CountedConnection, InsideSqlite, RegisteredFile};
 use super::schema;
@@ -268,6 +267,13 @@ fn open_to_read(path: &Path) -> rusqlite::Result<(Connection, bool)> {
     // The shared-memory index is missing, for example because only the database and its WAL were
     // copied. A normal open creates the index.
     Ok((Connection::open_with_flags(path, flags)?, false))
+}
+
+/// Returns whether the file has a non-empty WAL.
+pub(super) fn has_wal(path: &Path) -> bool {
+    let mut log = path.as_os_str().to_owned();
+    log.push("-wal");
+    Path::new(&log).metadata().is_ok_and(|log| log.len() > 0)
 }
 
 /// Switches the file to WAL mode, in which readers and the writer don't block each other and a

@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use super::connection::has_wal;
 use crate::error::Error;
 
 /// Checks for hard links and bind mounts. `path` must be absolute and free of symbolic links, which
@@ -31,13 +32,6 @@ pub(super) fn check(path: &Path, metadata: &Metadata, read_only: bool) -> Result
         );
     }
     Ok(())
-}
-
-/// Returns whether the file has a non-empty WAL.
-pub(super) fn has_wal(path: &Path) -> bool {
-    let mut log = path.as_os_str().to_owned();
-    log.push("-wal");
-    Path::new(&log).metadata().is_ok_and(|log| log.len() > 0)
 }
 
 /// Returns whether `path` itself is a mount point, given the contents of Linux's `mountinfo`.
