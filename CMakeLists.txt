@@ -2,7 +2,7 @@
 # It defines the same targets as find_package(onceflight). See docs/reference/c-install.md.
 cmake_minimum_required(VERSION 3.16)
 
-set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS Cargo.toml packaging/static-libs)
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS Cargo.toml)
 file(STRINGS Cargo.toml version REGEX "^version = \"" LIMIT_COUNT 1)
 string(REGEX MATCH "[0-9.]+" version "${version}")
 project(onceflight VERSION ${version} LANGUAGES C)
@@ -20,10 +20,40 @@ string(COMPARE EQUAL "${CMAKE_SOURCE_DIR}" "${PROJECT_SOURCE_DIR}" is_top_level)
 option(ONCEFLIGHT_INSTALL "Include onceflight in `cmake --install`" ${is_top_level})
 
 find_program(ONCEFLIGHT_CARGO cargo HINTS "$ENV{CARGO_HOME}/bin" "$ENV{HOME}/.cargo/bin"
-  NO_CMAKE_FIND_ROOT_PATH)
+  "$ENV{USERPROFILE}/.cargo/bin" NO_CMAKE_FIND_ROOT_PATH)
 if(NOT ONCEFLIGHT_CARGO)
   message(FATAL_ERROR "onceflight is built with Cargo, which was not found. "
     "Install Rust from https://rustup.rs, or set ONCEFLIGHT_CARGO.")
+endif()
+
+# The names of the libraries that Cargo builds, and what a program needs besides the static one.
+set(static_name libonceflight.a)
+set(static_options "")
+if(MSVC)
+  set(shared_name onceflight.dll)
+  set(implib_name onceflight.dll.lib)
+  set(static_name onceflight.lib)
+  set(static_libs_file packaging/static-libs-windows)
+elseif(WIN32)
+  set(shared_name onceflight.dll)
+  set(implib_name libonceflight.dll.a)
+  set(static_libs_file packaging/static-libs-windows)
+elseif(APPLE)
+  set(shared_name libonceflight.dylib)
+  set(static_libs_file packaging/static-libs-macos)
+else()
+  set(shared_name libonceflight.so)
+  set(static_libs_file packaging/static-libs)
+  set(static_options -Wl,-z,nodelete) # A plugin that contains the library must stay loaded.
+endif()
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${static_libs_file})
+file(STRINGS ${static_libs_file} static_libs)
+string(REPLACE "-l" "" static_libs "${static_libs}")
+separate_arguments(static_libs)
+
+# Rust's default target on Windows is MSVC, whose archives MinGW cannot link.
+if(MINGW AND NOT ONCEFLIGHT_RUST_TARGET AND CMAKE_SYSTEM_PROCESSOR MATCHES "^(AMD64|x86_64)$")
+  set(ONCEFLIGHT_RUST_TARGET x86_64-pc-windows-gnu)
 endif()
 
 set(cargo_dir "${PROJECT_BINARY_DIR}/cargo")
@@ -45,23 +75,38 @@ elseif(CMAKE_CROSSCOMPILING)
   message(FATAL_ERROR "To cross-compile onceflight, set ONCEFLIGHT_RUST_TARGET, "
     "for example to aarch64-unknown-linux-gnu.")
 endif()
+# The compilers of Microsoft and Apple need SDK paths, which Cargo sets up when it finds them itself.
+if(MSVC OR (APPLE AND CMAKE_HOST_APPLE))
+  set(environment "")
+endif()
 string(REGEX REPLACE "^dev$" debug profile_dir "${ONCEFLIGHT_CARGO_PROFILE}")
 string(APPEND built "/${profile_dir}")
 string(REPLACE ";" "," features "${ONCEFLIGHT_FEATURES}")
+set(cargo_outputs ${shared_name} ${static_name} ${implib_name})
+list(TRANSFORM cargo_outputs PREPEND "${built}/")
 
-# Cargo runs on every build, because only it knows what is out of date. Make does not pass its
-# jobserver to this command, so MAKEFLAGS would name closed file descriptors.
-add_custom_target(onceflight_cargo
-  COMMAND "${CMAKE_COMMAND}" -E env --unset=MAKEFLAGS --unset=MFLAGS --unset=CARGO_BUILD_TARGET
-    ${environment} "${ONCEFLIGHT_CARGO}" build --locked --package onceflight-c
-    --no-default-features "--features=${features}" --profile "${ONCEFLIGHT_CARGO_PROFILE}"
-    --target-dir "${cargo_dir}" ${target_option}
-  BYPRODUCTS "${built}/libonceflight.so" "${built}/libonceflight.a"
+# Make does not pass its jobserver to this command, so MAKEFLAGS would name closed file descriptors.
+set(cargo_command
+  "${CMAKE_COMMAND}" -E env --unset=MAKEFLAGS --unset=MFLAGS --unset=CARGO_BUILD_TARGET ${environment}
+  "${ONCEFLIGHT_CARGO}" build --config "${PROJECT_SOURCE_DIR}/packaging/libraries.toml" --locked
+  --package onceflight-c --no-default-features "--features=${features}"
+  --profile "${ONCEFLIGHT_CARGO_PROFILE}" --target-dir "${cargo_dir}" ${target_option})
+
+# Cargo runs only after a change of the sources or of its command, because under `sudo make install`
+# there is often no Rust toolchain. file(GENERATE) keeps the timestamp of an unchanged file.
+set(command_file "${PROJECT_BINARY_DIR}/cargo-command.txt")
+file(GENERATE OUTPUT "${command_file}" CONTENT "${cargo_command}\n")
+file(GLOB_RECURSE rust_sources CONFIGURE_DEPENDS src/* capi/src/*)
+# Cargo leaves up-to-date libraries untouched, so they would otherwise stay older than their sources.
+add_custom_command(OUTPUT ${cargo_outputs}
+  COMMAND ${cargo_command}
+  COMMAND "${CMAKE_COMMAND}" -E touch_nocreate ${cargo_outputs}
+  DEPENDS "${command_file}" ${rust_sources} build.rs Cargo.lock Cargo.toml capi/Cargo.toml
+    packaging/libraries.toml
   WORKING_DIRECTORY "${PROJECT_SOURCE_DIR}"
+  COMMENT "Building onceflight with Cargo"
   USES_TERMINAL VERBATIM)
 
-# Programs link a staged installation, so they get the same libraries as from `make install`.
-set(stage "${PROJECT_BINARY_DIR}/stage")
 file(RELATIVE_PATH libdir "${CMAKE_INSTALL_PREFIX}" "${CMAKE_INSTALL_FULL_LIBDIR}")
 if(NOT IS_ABSOLUTE "${CMAKE_INSTALL_LIBDIR}")
   set(libdir "${CMAKE_INSTALL_LIBDIR}")
@@ -72,46 +117,30 @@ elseif(libdir MATCHES "^\\.\\.")
   endif()
   set(libdir lib)
 endif()
-set(shared "${stage}/${libdir}/libonceflight.so.${PROJECT_VERSION}")
-set(static "${stage}/${libdir}/libonceflight.a")
-file(GLOB installed_sources include/* packaging/*.in)
-add_custom_command(OUTPUT "${shared}" "${static}"
-  COMMAND "${CMAKE_COMMAND}" -E remove_directory "${stage}"
-  COMMAND "${CMAKE_COMMAND}" -E env "DESTDIR=${stage}" "LIBDIR=${libdir}"
-    "CROSS_COMPILE=${binutils_prefix}" sh "${PROJECT_SOURCE_DIR}/packaging/install.sh" / "${built}"
-  DEPENDS "${built}/libonceflight.so" "${built}/libonceflight.a" packaging/install.sh
-    ${installed_sources}
-  COMMENT "Staging onceflight"
-  VERBATIM)
-add_custom_target(onceflight_libraries ALL DEPENDS "${shared}" "${static}")
-add_dependencies(onceflight_libraries onceflight_cargo)
 
+# Each of these files sets `shared` and `static` to the libraries that programs link, and installs them.
 add_library(onceflight::onceflight SHARED IMPORTED GLOBAL)
+if(WIN32)
+  include(packaging/windows.cmake)
+else()
+  include(packaging/unix.cmake)
+endif()
+add_custom_target(onceflight_libraries ALL DEPENDS "${shared}" "${static}")
+
 set_target_properties(onceflight::onceflight PROPERTIES
   IMPORTED_LOCATION "${shared}"
-  IMPORTED_SONAME "libonceflight.so.${PROJECT_VERSION_MAJOR}"
   INTERFACE_INCLUDE_DIRECTORIES "${PROJECT_SOURCE_DIR}/include")
 add_dependencies(onceflight::onceflight onceflight_libraries)
 
-file(STRINGS packaging/static-libs static_libs)
-separate_arguments(static_libs)
 add_library(onceflight::onceflight_static STATIC IMPORTED GLOBAL)
 set_target_properties(onceflight::onceflight_static PROPERTIES
   IMPORTED_LOCATION "${static}"
   INTERFACE_INCLUDE_DIRECTORIES "${PROJECT_SOURCE_DIR}/include"
-  INTERFACE_LINK_OPTIONS "-Wl,-z,nodelete" # A plugin that contains the library must stay loaded.
+  INTERFACE_LINK_OPTIONS "${static_options}"
   INTERFACE_LINK_LIBRARIES "${static_libs}")
 add_dependencies(onceflight::onceflight_static onceflight_libraries)
 
-# Installing the whole staging directory would change the permissions of existing directories.
 if(ONCEFLIGHT_INSTALL)
-  set(lib "${stage}/${libdir}")
   file(GLOB headers include/onceflight*)
   install(FILES ${headers} DESTINATION include)
-  install(PROGRAMS "${shared}" DESTINATION "${libdir}")
-  install(FILES "${static}" "${lib}/libonceflight.so" "${lib}/libonceflight.so.${PROJECT_VERSION_MAJOR}"
-    DESTINATION "${libdir}")
-  install(FILES "${lib}/pkgconfig/onceflight.pc" DESTINATION "${libdir}/pkgconfig")
-  install(DIRECTORY "${lib}/cmake/onceflight" DESTINATION "${libdir}/cmake")
-  install(DIRECTORY "${stage}/share/onceflight" DESTINATION share)
 endif()

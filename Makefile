@@ -22,6 +22,8 @@ CARGO ?= cargo
 # Only the command line sets FEATURES, because Portage exports an unrelated variable of that name.
 FEATURES = full
 TARGET = $(or $(CARGO_TARGET_DIR),target)
+BUILT = $(TARGET)$(addprefix /,$(CARGO_BUILD_TARGET))/release
+SHARED = libonceflight.$(if $(filter Darwin,$(shell uname -s)),dylib,so)
 C_PACKAGE = --package onceflight-c --no-default-features --features '$(FEATURES)'
 export BASE ?= HEAD~1
 
@@ -29,13 +31,12 @@ help:
 	@sed -n '/^#/!q; s/^# //p' Makefile
 
 lib:
-	$(CARGO) build --locked --release $(C_PACKAGE)
+	$(CARGO) build --config packaging/libraries.toml --locked --release $(C_PACKAGE)
 
-# Under sudo, cargo is often not on the PATH. In that case this installs what `make lib` has built.
+# Under sudo, there is often no Rust toolchain. In that case this installs what `make lib` has built.
 install:
-	@if command -v $(CARGO) >/dev/null; then $(MAKE) lib; else test -e '$(TARGET)/release/libonceflight.so' || \
-	    { echo 'onceflight: cargo was not found and nothing is built: run `make lib` first' >&2; exit 1; }; fi
-	DESTDIR='$(DESTDIR)' LIBDIR='$(LIBDIR)' packaging/install.sh '$(PREFIX)' '$(TARGET)/release'
+	@if $(CARGO) --version >/dev/null 2>&1; then $(MAKE) lib; fi
+	DESTDIR='$(DESTDIR)' LIBDIR='$(LIBDIR)' packaging/install.sh '$(PREFIX)' '$(BUILT)'
 
 notices:
 	CARGO='$(CARGO)' packaging/notices.py '$(TARGET)/release/THIRD-PARTY-NOTICES.txt' $(C_PACKAGE)
@@ -56,16 +57,16 @@ bench:
 wheel package: override FEATURES = full
 
 wheel: lib
-	ONCEFLIGHT_LIBRARY='$(abspath $(TARGET))/release/libonceflight.so' sh python/build_wheel.sh
+	ONCEFLIGHT_LIBRARY='$(abspath $(BUILT))/$(SHARED)' sh python/build_wheel.sh
 
 package: lib
 	$(CARGO) build --locked --release --features cli --bin onceflight
-	packaging/debian.sh '$(TARGET)/release'
+	packaging/debian.sh '$(BUILT)'
 
 dist:
 	CARGO='$(CARGO)' packaging/dist.sh $(TARGETS)
 
-test sanitize verify nightly soak:
+test sanitize verify platforms nightly soak:
 	scripts/setup.sh $@
 	scripts/servers.sh run scripts/suite.py $@
 

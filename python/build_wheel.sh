@@ -11,10 +11,11 @@ dist=$(cd "${1:-$here/dist}" && pwd)
 python=${PYTHON:-python3}
 
 if [ -z "${ONCEFLIGHT_LIBRARY:-}" ]; then
-    (cd "$here/.." && cargo build --locked --release --package onceflight-c)
+    (cd "$here/.." && cargo build --config packaging/libraries.toml --locked --release --package onceflight-c)
     ONCEFLIGHT_LIBRARY=${CARGO_TARGET_DIR:-$here/../target}/release/libonceflight.so
+    [ "$(uname -s)" != Darwin ] || ONCEFLIGHT_LIBRARY=${ONCEFLIGHT_LIBRARY%.so}.dylib
 fi
-ONCEFLIGHT_LIBRARY=$(realpath "$ONCEFLIGHT_LIBRARY")
+case $ONCEFLIGHT_LIBRARY in /*) ;; *) ONCEFLIGHT_LIBRARY=$PWD/$ONCEFLIGHT_LIBRARY ;; esac
 export ONCEFLIGHT_LIBRARY
 
 # A copy is built from, so that the tree stays clean and two builds don't meet.

@@ -32,7 +32,7 @@ if platform.python_implementation() != "CPython":
 
 HERE = Path(__file__).resolve().parent
 VERSIONS = range(9, 15)  # 3.9 to 3.14
-NAME = "libonceflight.dylib" if platform.system() == "Darwin" else "libonceflight.so"
+NAME = {"darwin": "libonceflight.dylib", "win32": "onceflight.dll"}.get(sys.platform, "libonceflight.so")
 SOURCE = ["Cargo.lock", "LICENSE-APACHE", "LICENSE-MIT", "build.rs", "capi", "packaging", "src"]
 
 
@@ -49,13 +49,17 @@ def library(notices: Path) -> Path:
     if not shutil.which("cargo"):
         raise SystemExit("onceflight is built from Rust source, and there is no cargo: install Rust (https://rustup.rs)")
     build = ["cargo", "build", "--release", "--package", "onceflight-c", "--message-format=json-render-diagnostics"]
+    build += ["--config", "packaging/libraries.toml"]
     # In a source distribution, Cargo must remove the tests' dependencies from the lock file.
     if root == HERE.parent:
         build.append("--locked")
     told = subprocess.run(build, cwd=root, check=True, stdout=subprocess.PIPE).stdout
     subprocess.run([sys.executable, root / "packaging" / "notices.py", notices, "--package", "onceflight-c"], check=True)
     built = [path for line in told.splitlines() for path in json.loads(line).get("filenames", [])]
-    return next(Path(path) for path in built if path.endswith(NAME))
+    shared = [Path(path) for path in built if path.endswith(NAME)]
+    if not shared:
+        raise SystemExit(f"onceflight: Cargo built no {NAME}; if you set RUSTFLAGS on musl, add -Ctarget-feature=-crt-static")
+    return shared[0]
 
 
 class Build(build_py):
@@ -66,7 +70,7 @@ class Build(build_py):
         to = package / "_lib" / NAME
         shutil.copyfile(library(to.with_name("THIRD-PARTY-NOTICES.txt")), to)
         strip = os.environ.get("CROSS_COMPILE", "") + "strip"
-        if shutil.which(strip):
+        if sys.platform != "win32" and shutil.which(strip):
             subprocess.run([strip, "-S", str(to)], check=True)
 
 
@@ -101,6 +105,10 @@ class PlatformWheel(bdist_wheel):
         ]
         if found:  # the oldest glibc that has all that the library needs
             system = system.replace("linux", "manylinux_%d_%d" % max(found))
+        elif system.startswith("linux_") and "musl" in (sysconfig.get_config_var("HOST_GNU_TYPE") or ""):
+            system = system.replace("linux", "musllinux_1_2")
+        elif sys.platform == "darwin":  # Cargo builds for one architecture, even if Python is universal.
+            system = super().get_tag()[2].replace("universal2", platform.machine())
         return ".".join(f"cp3{version}" for version in VERSIONS), "none", system
 
 

@@ -11,7 +11,7 @@ prefix=$work/opt/onceflight home=$work/home moved=$work/moved
 home_lib=$home/lib/arch
 unset DESTDIR LIBDIR
 DESTDIR=$work "$root/packaging/install.sh" /opt/onceflight "$libraries" || exit 1
-LIBDIR=$home_lib "$root/packaging/install.sh" "$home" "$libraries" || exit 1
+(cd "$work" && LIBDIR=$home_lib "$root/packaging/install.sh" ./unused/../home/ "$libraries") || exit 1
 mv "$prefix" "$moved" # Moving the installation exposes any absolute path in it.
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml" | head -n 1)
 soname=libonceflight.so.${version%%.*}
@@ -60,6 +60,16 @@ cmake_honours_libdir() {
         cmake --build "$work/libdir" --target shared && ldd "$work/libdir/shared" | grep "$home_lib/$soname"
 }
 
+# accepts REQUEST: find_package accepts the installed version. A project without languages is faster to configure.
+accepts() {
+    rm -rf "$work/version" && mkdir "$work/version" &&
+        printf 'cmake_minimum_required(VERSION 3.19)\nproject(user NONE)\nfind_package(onceflight %s REQUIRED)\n' "$1" \
+            >"$work/version/CMakeLists.txt" &&
+        cmake -S "$work/version" -B "$work/version/build" -DCMAKE_PREFIX_PATH="$moved"
+}
+
+runs_without_pkgconfig() { rm -r "$home_lib/pkgconfig" && runs "$1"; }
+
 # links_beside_rust LINKER ARCHIVE ARCHIVE: both archives contain Rust's standard library.
 links_beside_rust() {
     # shellcheck disable=SC2046 # Each flag is a separate word.
@@ -81,6 +91,7 @@ c=$here/program/user.c flags=(pkg-config --cflags --libs onceflight)
     check "a fully static program" builds runs gcc -static "$c" $("${flags[@]}" --static)
     # The manual's command must give a program that runs without LD_LIBRARY_PATH.
     check "a program runs without LD_LIBRARY_PATH" builds runs gcc "$c" $(PKG_CONFIG_LIBDIR=$home_lib/pkgconfig "${flags[@]}")
+    check "a program runs without the pkgconfig directory" runs_without_pkgconfig "$work/user"
 }
 rustc --edition 2024 --crate-type staticlib -o "$work/libsecond.a" "$here/second_library/second.rs" || exit 1
 for linker in bfd lld; do
@@ -91,5 +102,8 @@ check "CMake shared, static, C++" cmake_builds_all
 check "CMake without a version" configure any ""
 check "CMake through a symlink" cmake_follows_symlink
 check "CMake with LIBDIR" cmake_honours_libdir
-check "CMake rejects a newer version" fails configure rejected 99.0
+check "CMake rejects a newer version" fails accepts 99.0
+for range in 0.0.1...99 "0.0.1...$version" "$version...<99"; do check "CMake accepts $range" accepts "$range"; done
+for range in "0.1...<$version" 0.1...0.1.0 98...99; do check "CMake rejects $range" fails accepts "$range"; done
+check "rebuilds" "$here/rebuilds.sh"
 report
