@@ -1,23 +1,25 @@
 #!/usr/bin/env bash
-# Compiles and runs the C and C++ tests with the libraries in a directory: ffi-tests/run.sh LIBRARIES [HOW]
+# Compiles and runs the C and C++ tests against the libraries in a directory: ffi-tests/run.sh LIBRARIES [MODE]
 #
-#   (none)       each program once, with the oldest standard; quick
-#   all          optimised, each standard of C and C++ with each linkage, each program before every server
-#   core         the programs that need no store, with libraries that were built with FEATURES=core
-#   user-thread  C and C++ under TSan as users run it: an ordinary shared library, and include/tsan.supp
-#   address      the C side under ASan and UBSan; it sees the library's memory, since both share one malloc
-#   thread       C and library under TSan; the library must have been built with -Zsanitizer=thread
-#   valgrind     under memcheck
-#   arm64        the C and C++ programs for ARM64, under QEMU
+#   (none)       builds each program once, with the oldest language standard
+#   all          builds optimised programs for every standard and linkage, and runs them on every server
+#   core         runs the programs that need no store, against libraries built with FEATURES=core
+#   user-thread  runs under TSan with an uninstrumented shared library and include/tsan.supp, as users do
+#   address      runs under ASan and UBSan; ASan also checks the library's heap, because both share one malloc
+#   thread       runs under TSan with a library that was built with -Zsanitizer=thread
+#   valgrind     runs under memcheck
+#   arm64        builds the programs for ARM64, and runs them under QEMU
+#   musl         builds the programs for musl; scripts/platforms/musl.sh provides the compilers
+#   windows      builds the programs with MinGW, and runs them under Wine; see scripts/platforms/windows.sh
 #
-# The last four need the static library alone. Each checker first has to catch an injected fault.
-# The durable programs run in memory and on SQLite. With `all`, they also run on each server whose URL is set
-# (ONCEFLIGHT_TEST_POSTGRES, ...: see scripts/servers.sh). Without HOW, only the one that forks does, and the others on Postgres.
+# address, thread, valgrind and arm64 need only the static library. Each checker must first detect an injected fault.
+# The store tests run in memory and on SQLite. With `all`, they also run on each server whose URL is set (see
+# scripts/servers.sh). Without a mode, they also run on Postgres, and the test that forks runs on every server.
 set -uo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(dirname "$here")
-libraries=$(cd "${1:?where are the libraries?}" && pwd) || exit 2
-how=${2:-}
+libraries=$(cd "${1:?usage: run.sh LIBRARIES [MODE]}" && pwd) || exit 2
+mode=${2:-}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 # shellcheck source=scripts/checks.sh
@@ -33,25 +35,26 @@ c_tests="basics objects cache limits http_limits misuse lifetime queue keys sess
 cpp_tests="raii cache panics sessions_raii exit_waits"
 durable_tests="c/durable c/durable_leases c/durable_queue cpp/durable_raii c/durable_processes"
 urls="memory: sqlite:$work/durable.db" more_urls=
-linkage=static # of the durable programs, and of the examples' client
+linkage=static # This applies to the store tests and to the client of the examples.
 faults= # The injected faults, each with the text that the checker must print.
-limit="timeout --foreground 3600" # longer than any program takes on a busy machine; each test in it has an alarm of its own
+limit="timeout --foreground 3600" # No program takes this long on a busy machine. Each test also sets its own alarm.
+exe= # This is the suffix of a program's file name.
 runner=$limit
-# The loader looks for the soname, which only an installation has as a file.
+# The loader needs a file named after the soname, which the build directory lacks.
 for name in libonceflight.so libonceflight.so.0; do ln -s "$libraries/libonceflight.so" "$work/$name"; done
-case $how in
+case $mode in
 '' | all)
     c_builds=c99:shared cpp_builds=c++17:shared
     c_standards="c99 c2x c++11" cpp_standards=c++20
     urls+=" ${ONCEFLIGHT_TEST_POSTGRES:-}"
     more_urls="${ONCEFLIGHT_TEST_MYSQL:-} ${ONCEFLIGHT_TEST_REDIS:-} ${ONCEFLIGHT_TEST_REDIS_CLUSTER:-} ${ONCEFLIGHT_TEST_MEMCACHED:-}"
-    if [[ $how == all ]]; then
+    if [[ $mode == all ]]; then
         c_builds+=" c99:static c11:shared c11:static" cpp_builds+=" c++17:static c++20:shared c++20:static"
         c_standards+=" c11 c17 c++17 c++20" cpp_standards+=" c++17"
     else
         flags+=" -O0" linkage=shared
     fi
-    ! command -v ld.gold >/dev/null || static+=" -fuse-ld=gold -Wl,--strip-debug" # in a third of the time
+    ! command -v ld.gold >/dev/null || static+=" -fuse-ld=gold -Wl,--strip-debug" # gold links three times as fast.
     ;;
 core)
     flags+=" -O0 -DCORE_BUILD"
@@ -65,7 +68,7 @@ user-thread)
     faults=race:data.race
     ;;
 address)
-    # Optimised, C++ takes four times as long to compile.
+    # Optimisation would make the C++ tests take four times as long to compile.
     flags+=" -O0 -fsanitize=address,undefined -fno-sanitize-recover=all -fno-omit-frame-pointer"
     export ASAN_OPTIONS=detect_leaks=1:detect_stack_use_after_return=1
     faults="overflow:heap-buffer-overflow leak:LeakSanitizer"
@@ -76,48 +79,79 @@ thread)
     gcc -O1 -fno-builtin -c "$here/c/tsan_shim.c" -o "$work/tsan_shim.o" || exit 2
     static="$work/tsan_shim.o $static"
     faults=race:data.race
-    urls=memory: # SQLite is C that TSan doesn't see into
+    urls=memory: # SQLite's C code is not instrumented.
     ;;
 valgrind)
-    # One test has an operator new of its own, which is to stay.
+    # One test defines operator new, which Valgrind must not replace.
     runner+=" valgrind -q --fair-sched=yes --error-exitcode=99 --soname-synonyms=somalloc=nouserintercepts"
     runner+=" --leak-check=full"
     faults="overflow:Invalid.read leak:definitely.lost"
     ;;
 arm64)
     cc=aarch64-linux-gnu-gcc cxx=aarch64-linux-gnu-g++
+    flags+=" -O0"
     runner+=" qemu-aarch64 -L /usr/aarch64-linux-gnu"
+    ;;
+musl)
+    cc=musl-gcc cxx=musl-zig-c++
+    flags+=" -O0"
+    c_builds=c99:shared cpp_builds=c++17:shared linkage=shared
+    ;;
+windows)
+    cc=x86_64-w64-mingw32-gcc-posix cxx=x86_64-w64-mingw32-g++-posix exe=.exe
+    flags+=" -O0 -I$here/windows -include $here/windows/posix.h"
+    c_builds=c99:shared cpp_builds=c++17:shared linkage=shared
+    static="$libraries/libonceflight.a -static -Wl,--exclude-libs,ALL $(cat "$root/packaging/static-libs-windows")"
+    shared="$libraries/libonceflight.dll.a -static -lws2_32"
+    ln -s "$libraries/onceflight.dll" "$work" # Windows looks for a DLL beside the program.
+    runner="timeout --foreground 600 wine"
     ;;
 *) sed -n '2,/^set /s/^# \?//p' "$0" >&2 && exit 2 ;;
 esac
-if [[ $how == @(thread|user-thread|arm64) ]]; then # they don't support threads in the child of a multi-threaded process
-    c_tests=${c_tests% forked} durable_tests=${durable_tests% *}
-fi
 
-# built COMMAND...: a test only if it fails.
+# skip REASON TEST... removes the tests from the lists above.
+skipped=0
+skip() {
+    local test
+    for test in "${@:2}"; do
+        echo "SKIPPED $test: $1"
+        c_tests=${c_tests/ $test} cpp_tests=${cpp_tests/ $test} durable_tests=${durable_tests/ c\/$test}
+        skipped=$((skipped + 1))
+    done
+}
+case $mode in
+thread | user-thread | arm64) skip "the child of a multi-threaded process cannot start threads here" forked durable_processes ;;
+windows)
+    skip "Windows has no fork" forked durable_processes
+    skip "Windows terminates the library's threads before it runs exit handlers" exit_waits
+    ;;
+esac
+
+# built COMMAND... runs a build command, which counts as a test only if it fails.
 built() {
     "$@" >"$work/output" 2>&1 || { cat "$work/output" && check "building ${*: -1}" false && false; }
 }
-compile() { # STANDARD SOURCE: sets `program`
+compile() { # STANDARD SOURCE. This function sets `program`.
     local compiler=$cc
     [[ $1 != c++* ]] || compiler=$cxx
-    program=$work/$(basename "${2%.*}")
+    program=$work/$(basename "${2%.*}")$exe
     built $compiler -std="$1" $flags -c "$2" -o "$program.o"
 }
-link() { # LINKAGE [LIBRARY...]: what was compiled last
+link() { # LINKAGE [LIBRARY...]. This function links the last compiled object.
     built $cxx $flags "$program.o" ${!1} "${@:2}" -o "$program"
 }
 build() { # STANDARD:LINKAGE SOURCE [LIBRARY...]
     compile "${1%:*}" "$2" && link "${1#*:}" "${@:3}"
 }
-run() { # NAME [URL]: the program that was built last
+run() { # NAME [URL]. This function runs the last built program.
     local runner=$runner
-    # A child of fork loses by nature what only the stacks of its parent's threads point to.
+    # A forked child always leaks the memory that only its parent's other threads refer to.
     [[ $program != */@(forked|durable_processes) ]] || runner=${runner% --leak-check=full}
     check "$1" $runner "$program" "${@:2}"
+    skipped=$((skipped + $(grep -c SKIPPED "$work/output")))
 }
 
-# finds TEXT COMMAND...: the command fails, and says that.
+# finds TEXT COMMAND... succeeds if the command fails and prints the text.
 finds() { ! "${@:2}" >"$work/found" 2>&1 && grep "$1" "$work/found"; }
 
 c_and_cpp_programs() {
@@ -131,7 +165,7 @@ c_and_cpp_programs() {
     done
 }
 
-# Programs that take a table's URL.
+# These programs take the URL of a table.
 durable_programs() {
     local test as url
     for test in $durable_tests; do
@@ -139,7 +173,7 @@ durable_programs() {
         [[ $test != cpp/* ]] || as=c++17
         build $as:$linkage "$here/$test".c* || continue
         for url in $urls; do run "${url%%:*}" "$url"; done
-        [[ $how == all || $test == c/durable_processes ]] || continue
+        [[ $mode == all || $test == c/durable_processes ]] || continue
         for url in $more_urls; do run "${url%%:*}" "$url"; done
     done
 }
@@ -147,22 +181,22 @@ durable_programs() {
 examples() {
     local as client
     build c11:$linkage "$here/c/server_test.c" || return
-    client=$program # it says what its arguments are
+    client=$program # server_test.c documents its arguments.
     for as in $c_builds; do
         build "$as" "$root/examples/c/server_threads.c" && check "$as" $limit "$client" "$program" 1
         build "$as" "$root/examples/c/server_epoll.c" && check "$as" $limit "$client" "$program" 0
         build "c++17:${as#*:}" "$root/examples/cpp/server.cpp" && check "$as" $limit "$client" "$program" 1
         build "c++17:${as#*:}" "$root/examples/cpp/game_server.cpp" && check "$as" $limit "$program"
         build "$as" "$root/examples/c/replicated_bank.c" && check "$as" $limit "$program"
-        [[ $how != core ]] || continue
+        [[ $mode != core ]] || continue
         build "$as" "$root/examples/c/idempotency_key.c" && check "$as" $limit "$program"
-        [[ $how != *thread ]] || continue # which would have to see into libmicrohttpd
+        [[ $mode != *thread ]] || continue # libmicrohttpd is not instrumented.
         build "$as" "$root/examples/c/server_microhttpd.c" -lmicrohttpd &&
             check "$as" $limit python3 "$here/c/server_microhttpd_test.py" "$program"
     done
 }
 
-# Each header alone, in a program, and in a plugin that exports only what it must.
+# Compiles a header on its own, both into a program and into a plugin with hidden visibility.
 header() { # STANDARD SOURCE
     flags="$flags -DPLUGIN -fPIC -fvisibility=hidden" compile "$1" "$2" &&
         built $cxx -shared "$program.o" -o "$work/plugin.so" &&
@@ -176,11 +210,11 @@ headers() {
         "$root/include/onceflight-ffi.h"
 }
 
-# Compiles and runs the example that opens a header, and compares its "// Output:" lines.
+# Compiles and runs the example at the top of a header, and compares its "// Output:" lines.
 header_example() { # STANDARD HEADER EXTENSION
     local source=$work/example.$3
     sed -n '1,/@code/d; /@endcode/q; s|^/// \?||p' "$root/include/$2" >"$source"
-    build "$1:shared" "$source" && check "the example in $2" prints "$(sed -n 's|^// Output: ||p' "$source")" "$program"
+    build "$1:shared" "$source" && check "the example in $2" prints "$(sed -n 's|^// Output: ||p' "$source")" $runner "$program"
 }
 
 rejects_old_cpp() {
@@ -188,12 +222,12 @@ rejects_old_cpp() {
         (($(grep -c 'error:' "$work/errors") == 1)) && grep -q 'requires C++17' "$work/errors"
 }
 
-# ends WITH COMMAND...
-ends() { "${@:2}"; (($? == $1)); }
+# exits_with STATUS COMMAND...
+exits_with() { "${@:2}"; (($? == $1)); }
 
-# Plugins that a dlclose unloads at once, if nothing holds them: with C++ objects, and with the static library. What the program
-# exports, the loader uses in its plugins, too.
-plugins() {
+# dlclose unloads these plugins immediately unless the library has pinned them. The program exports its symbols, so
+# the loader may use its copy of a template in the plugins too.
+cpp_plugins() {
     local visibility part
     for visibility in hidden default; do
         for part in PLUGIN CONSTRUCTOR; do
@@ -203,26 +237,32 @@ plugins() {
         flags="$flags -rdynamic" build c++17:shared "$here/cpp/plugin.cpp" &&
             check "C++ objects, $visibility" "$program" "$work/PLUGIN.so" "$work/CONSTRUCTOR.so"
     done
-    flags="$flags -DPLUGIN -fPIC" compile c99 "$here/c/plugin.c" &&
-        built $cxx -shared "$program.o" $static -o "$work/static.so" &&
-        built gcc -std=c99 $flags "$here/c/plugin.c" -o "$work/host" && check "the static library" "$work/host" "$work/static.so"
 }
 
-for fault in $faults; do # a checker that doesn't find these checks nothing
+static_plugin() {
+    flags="$flags -DPLUGIN -fPIC" compile c99 "$here/c/plugin.c" &&
+        built $cxx -shared "$program.o" $static -o "$work/static.so" &&
+        built $cc -std=c99 $flags "$here/c/plugin.c" ${exe:+-static} -o "$work/host$exe" &&
+        check "the static library" $runner "$work/host$exe" "$work/static.so"
+}
+
+for fault in $faults; do # A checker that misses these faults is not active.
     build c11:$linkage "$here/c/injected_faults.c" && check "injected $fault" finds "${fault#*:}" $runner "$program" "${fault%:*}"
 done
 c_and_cpp_programs
-[[ -n $how ]] || { build c11:static "$here/c/basics.c" && run c11:static; }
+[[ $mode != @(|musl|windows) ]] || { build c11:static "$here/c/basics.c" && run c11:static; }
 durable_programs
-[[ $how == @(valgrind|arm64) ]] || examples
-if [[ $how == @(|all|core) ]]; then
+[[ $mode == @(valgrind|arm64|musl|windows) ]] || examples
+if [[ $mode == @(|all|core|musl|windows) ]]; then
     header_example c99 onceflight.h c
     header_example c++17 onceflight.hpp cpp
 fi
-if [[ $how == @(|all) ]]; then
+if [[ $mode == @(|all) ]]; then
     check "C++14 gets one error" rejects_old_cpp
     headers
-    plugins
-    build c++17:shared "$here/cpp/exit_timeout.cpp" && check "exit with a destructor that hangs" ends 3 "$program"
+    cpp_plugins
+    build c++17:shared "$here/cpp/exit_timeout.cpp" && check "exit with a destructor that hangs" exits_with 3 "$program"
 fi
+[[ $mode != @(|all|musl|windows) ]] || static_plugin
+((skipped == 0)) || echo "$skipped skipped"
 report

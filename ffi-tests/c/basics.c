@@ -33,7 +33,7 @@ static void header_version_matches_library(void)
     CHECK(strcmp(onceflight_version_string(), expected) == 0);
 }
 
-/* The values are pinned for ever: a program built today runs against tomorrow's library. */
+/* The values never change, so that existing programs work with later libraries. */
 static void codes_keep_their_values(void)
 {
     static const int32_t pinned[] = {0,  1,  2,   3,   4,   5,   -1,  -2,  -3,  -4,  -5,  -6,  -7,  -8, -9,
@@ -95,7 +95,7 @@ static void last_error_is_copied_into_a_buffer(void)
     CHECK(size == needed && strlen(text) + 1 == needed);
     CHECK(text[needed] == 'x');
 
-    /* Neither E_BUFFER nor a NULL size took the place of what was told. */
+    /* Neither E_BUFFER nor a NULL size has replaced the original message. */
     EXPECT(ONCEFLIGHT_E_NULL, onceflight_last_error(text, NULL));
     size = sizeof again;
     EXPECT(ONCEFLIGHT_OK, onceflight_last_error(again, &size));
@@ -169,7 +169,7 @@ static void url_selects_the_store(void)
         int32_t code;
         table = (onceflight_table *)(void *)GARBAGE;
         code = onceflight_table_open(nowhere[i], NULL, &table);
-        /* As the library was built: with the store, which can't be reached, or without. */
+        /* The server is unreachable, or the library was built without this store. */
         CHECK(code == ONCEFLIGHT_E_STORE || code == ONCEFLIGHT_E_UNSUPPORTED);
         CHECK(table == NULL);
     }
@@ -189,7 +189,7 @@ static void completed_key_replays_within_ttl(void)
     EXPECT(ONCEFLIGHT_REPLAYED, onceflight_begin(table, BYTES("key"), FOREVER, &lead, &first));
     CHECK(lead == 0 && response_is(first, -7, "body"));
     EXPECT(ONCEFLIGHT_REPLAYED, onceflight_begin(table, BYTES("key"), 0, &lead, &second));
-    /* One immutable value, no copy a caller. */
+    /* All callers share one immutable value, which is not copied. */
     CHECK(onceflight_response_data(first) == onceflight_response_data(second));
     onceflight_response_free(first);
     CHECK(response_is(second, -7, "body"));
@@ -212,10 +212,10 @@ static void keys_and_bodies_may_be_empty_or_binary(void)
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
     onceflight_lead empty = 0, zeros = 0, other = 0;
     onceflight_response *response = NULL;
-    /* NULL of length 0 is the empty key, and so is a pointer of length 0. */
+    /* A length of 0 means the empty key, whether or not the pointer is NULL. */
     EXPECT(ONCEFLIGHT_LEAD, onceflight_begin(table, NULL, 0, 0, &empty, &response));
     EXPECT(ONCEFLIGHT_E_TIMEOUT, onceflight_begin(table, binary, 0, 0, &other, &response));
-    /* Keys are bytes: neither a zero nor bad UTF-8 ends one. */
+    /* Keys are bytes, so they may contain zeros and invalid UTF-8. */
     EXPECT(ONCEFLIGHT_LEAD, onceflight_begin(table, binary, sizeof binary, 0, &zeros, &response));
     EXPECT(ONCEFLIGHT_LEAD, onceflight_begin(table, binary, 2, 0, &other, &response));
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, empty, 204, NULL, 0));
@@ -298,7 +298,7 @@ static void checkpoint_reaches_the_successor(void)
     info = details_of(table, lead);
     CHECK(info.attempt == 2 && response_is(info.checkpoint, onceflight_response_status(info.checkpoint), "step 2"));
     onceflight_response_free(info.checkpoint);
-    /* A checkpoint of no bytes is one. */
+    /* An empty checkpoint is still a checkpoint. */
     EXPECT(ONCEFLIGHT_OK, onceflight_checkpoint(table, lead, NULL, 0));
     info = details_of(table, lead);
     CHECK(info.checkpoint != NULL && onceflight_response_len(info.checkpoint) == 0);
@@ -320,7 +320,7 @@ static void dropping_a_response_keeps_a_newer_one(void)
     EXPECT(ONCEFLIGHT_OK, onceflight_forget_response(table, BYTES("other"), first));
     EXPECT(ONCEFLIGHT_OK, onceflight_forget_response(table, BYTES("key"), first));
     lead = lead_of(table, "key");
-    /* A second caller with the same response comes late. The key is in flight, and then has a new response. */
+    /* Forgetting an outdated response affects neither the key's next flight nor its new response. */
     EXPECT(ONCEFLIGHT_OK, onceflight_forget_response(table, BYTES("key"), first));
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 1, NULL, 0));
     EXPECT(ONCEFLIGHT_OK, onceflight_forget_response(table, BYTES("key"), first));

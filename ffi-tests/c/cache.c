@@ -2,6 +2,11 @@
 #define _POSIX_C_SOURCE 200809L
 #include "support.h"
 
+#ifndef _WIN32
+#include <fcntl.h>
+#include <sys/mman.h>
+#endif
+
 static onceflight_table *caching_table(uint64_t max_bytes)
 {
     return table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, onceflight_options_set_max_completed_bytes,
@@ -168,6 +173,68 @@ static void no_refresh_takes_the_stale_response_but_leads_a_vacant_key(void)
     onceflight_table_free(table);
 }
 
+#ifndef _WIN32
+static void oversized_insert_is_rejected_before_its_bytes_are_read(void)
+{
+    const size_t len = 1 << 20;
+    onceflight_table *table = caching_table(len / 2);
+    const int zeros = open("/dev/zero", O_RDONLY);
+    void *unreadable = mmap(NULL, len, PROT_NONE, MAP_PRIVATE, zeros, 0);
+    REQUIRE(unreadable != MAP_FAILED);
+    EXPECT(ONCEFLIGHT_E_TOO_LARGE, onceflight_insert(table, BYTES("key"), 200, (const uint8_t *)unreadable, len));
+    munmap(unreadable, len);
+    close(zeros);
+    onceflight_table_free(table);
+}
+#endif
+
+/* Returns whether a refresh of a response that is stale at once has that response as its fallback. */
+static int has_fallback(uint64_t stale_for_ms)
+{
+    onceflight_options *options = onceflight_options_new();
+    onceflight_table *table;
+    onceflight_response *old = GARBAGE;
+    int found;
+    EXPECT(ONCEFLIGHT_OK, onceflight_options_set_completed_ttl_ms(options, HOUR_MS));
+    EXPECT(ONCEFLIGHT_OK, onceflight_options_set_renew_before_ms(options, HOUR_MS));
+    EXPECT(ONCEFLIGHT_OK, onceflight_options_set_stale_for_ms(options, stale_for_ms));
+    EXPECT(ONCEFLIGHT_OK, onceflight_table_new(options, &table));
+    EXPECT(ONCEFLIGHT_OK, onceflight_insert(table, BYTES("key"), 200, BYTES("old")));
+    EXPECT(ONCEFLIGHT_OK, onceflight_fallback(table, lead_of(table, "key"), &old));
+    found = old != NULL && response_is(old, 200, "old");
+    onceflight_response_free(old);
+    onceflight_table_free(table);
+    onceflight_options_free(options);
+    return found;
+}
+
+static void only_an_early_refresh_has_a_fallback(void)
+{
+    CHECK(has_fallback(0) && !has_fallback(HOUR_MS));
+}
+
+static void popular_response_survives_a_scan(void)
+{
+    onceflight_options *options = onceflight_options_new();
+    onceflight_table *table;
+    char key[] = "a";
+    EXPECT(ONCEFLIGHT_OK, onceflight_options_set_completed_ttl_ms(options, HOUR_MS));
+    EXPECT(ONCEFLIGHT_OK, onceflight_options_set_max_completed(options, 10));
+    EXPECT(ONCEFLIGHT_OK, onceflight_options_set_evict_by_popularity(options, 1));
+    EXPECT(ONCEFLIGHT_OK, onceflight_table_new(options, &table));
+    EXPECT(ONCEFLIGHT_OK, onceflight_insert(table, BYTES("popular"), 200, BYTES("body")));
+    CHECK(caches(table, "popular", "body"));
+    for (; key[0] < 'z'; key[0]++)
+        EXPECT(ONCEFLIGHT_OK, onceflight_insert(table, (const uint8_t *)key, 1, 200, BYTES("body")));
+    CHECK(caches(table, "popular", "body"));
+    onceflight_table_free(table);
+
+    EXPECT(ONCEFLIGHT_E_INVALID, onceflight_table_open("sqlite:unused.db", options, &table));
+    EXPECT(ONCEFLIGHT_OK, onceflight_options_set_at_most_once(options, 1));
+    EXPECT(ONCEFLIGHT_E_INVALID, onceflight_table_new(options, &table));
+    onceflight_options_free(options);
+}
+
 int main(void)
 {
     RUN(get_neither_waits_nor_leads);
@@ -179,5 +246,12 @@ int main(void)
     RUN(closed_table_leaves_the_object_to_its_caller);
     RUN(object_has_its_own_weight_and_ttl);
     RUN(no_refresh_takes_the_stale_response_but_leads_a_vacant_key);
+#ifdef _WIN32
+    SKIP(oversized_insert_is_rejected_before_its_bytes_are_read);
+#else
+    RUN(oversized_insert_is_rejected_before_its_bytes_are_read);
+#endif
+    RUN(only_an_early_refresh_has_a_fallback);
+    RUN(popular_response_survives_a_scan);
     return check_done("cache");
 }

@@ -34,6 +34,9 @@ static int check_passed, check_failed, check_failures;
 
 #define RUN(test) check_run(#test, test)
 
+/* Reports a test that this platform cannot run. run.sh counts these lines. */
+#define SKIP(test) printf("  SKIPPED %s\n", #test)
+
 static inline int check_that(int holds, const char *what, const char *file, int line)
 {
     if (!holds) {

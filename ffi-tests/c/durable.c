@@ -40,7 +40,7 @@ static void followers_share_and_later_callers_replay(void)
     onceflight_table_free(table);
 }
 
-/* Keys and responses are any bytes, compared and given back whole. */
+/* Keys and responses may contain any bytes, and are never truncated. */
 static void binary_keys_and_responses_round_trip(void)
 {
     onceflight_table *table = opened();
@@ -64,7 +64,7 @@ static void binary_keys_and_responses_round_trip(void)
     CHECK(memcmp(onceflight_response_data(response), body, sizeof body) == 0);
     onceflight_response_free(response);
 
-    /* Another last byte, and a byte less: other keys. Nothing of length 0 is a response too. */
+    /* A shorter key and a key with another last byte are different keys. An empty response is valid. */
     request.key_len--;
     lead = lead_for_request(table, request);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 0, NULL, 0));
@@ -75,7 +75,7 @@ static void binary_keys_and_responses_round_trip(void)
     key[sizeof key - 1]++;
     EXPECT(ONCEFLIGHT_LEAD, probe_request(table, request));
 
-    /* The empty key is one like any other, though not this run's alone. */
+    /* The empty key is valid, but an earlier run may have used it. */
     outcome = probe(table, "");
     CHECK(outcome == ONCEFLIGHT_LEAD || outcome == ONCEFLIGHT_REPLAYED || outcome == ONCEFLIGHT_E_TIMEOUT);
     onceflight_table_free(table);
@@ -112,7 +112,7 @@ static void fingerprint_mismatch_takes_precedence(void)
     EXPECT(ONCEFLIGHT_E_TIMEOUT, probe_request(table, absent));
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
 
-    /* Nothing happened, so the next one's payload is the key's. */
+    /* A cancelled lead leaves no record, so the key accepts another fingerprint. */
     EXPECT(ONCEFLIGHT_LEAD, probe_request(table, other));
     onceflight_table_free(table);
 }
@@ -138,7 +138,7 @@ static void timeout_ends_only_its_own_wait(void)
     onceflight_table_free(table);
 }
 
-/* Each successor is one attempt more, has a higher fence and what the leader before it left. */
+/* Each promoted follower gets the next attempt number, a higher fence and its predecessor's checkpoint. */
 static void promotes_in_order_of_arrival(uint64_t ttl_ms)
 {
     onceflight_table *table = opened_with(onceflight_options_set_completed_ttl_ms, ttl_ms, NULL, 0);
@@ -161,7 +161,7 @@ static void promotes_in_order_of_arrival(uint64_t ttl_ms)
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
     CHECK(stats_of(table).in_flight == 0 && stats_of(table).cancels == FOLLOWERS + 1);
 
-    /* A new flight counts its attempts anew; the fence of the key never goes back. */
+    /* A new flight restarts the attempt numbers, but the key's fence never decreases. */
     lead = lead_of(table, key);
     CHECK(attempt_above(table, lead, &fence) == 1);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
@@ -212,7 +212,7 @@ static void abandon_promotes_a_follower(void)
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, first.lead, 5, BYTES("second attempt")));
     CHECK(caller_got(&second, ONCEFLIGHT_SHARED, 5, "second attempt"));
 
-    /* With nobody in line, to the next begin. */
+    /* Without followers, the next caller takes over. */
     key = new_key();
     EXPECT(ONCEFLIGHT_OK, onceflight_abandon(table, lead_of(table, key)));
     lead = lead_of(table, key);
@@ -222,7 +222,7 @@ static void abandon_promotes_a_follower(void)
     onceflight_table_free(table);
 }
 
-/* Those who wait have the response, and nobody else: the key is free, and its next leader the first. */
+/* Only the followers receive the response. The key becomes vacant, and its next leader is attempt 1. */
 static void cancel_with_shares_response_with_followers(void)
 {
     onceflight_table *table = opened();
@@ -246,7 +246,7 @@ static void cancel_with_shares_response_with_followers(void)
     onceflight_table_free(table);
 }
 
-/* The same, but it may have happened: the next begin takes over, with what was left for it. */
+/* Only the followers receive the response. The next caller takes over and receives the checkpoint. */
 static void abandon_with_shares_response_with_followers(void)
 {
     onceflight_table *table = opened();
@@ -278,7 +278,7 @@ static void abandon_with_shares_response_with_followers(void)
     onceflight_table_free(table);
 }
 
-/* Under HOLD nobody takes over, those who waited have the response all the same. */
+/* With ONCEFLIGHT_HOLD the key is blocked, but existing followers still receive the response. */
 static void abandon_with_blocks_key_under_hold(void)
 {
     onceflight_table *table = opened_with(onceflight_options_set_on_lease_expired, ONCEFLIGHT_HOLD, NULL, 0);
@@ -564,7 +564,7 @@ static void free_wakes_followers_and_abandons_leads(void)
     onceflight_table_free(table);
 }
 
-/* For transactions of a program's own. What the statements do is tested where there is such a program, in Python. */
+/* The statements are for the caller's own transactions. The Python tests execute them. */
 static void sql_returns_statement_text(void)
 {
     const char *statement = has_scheme("sqlite:") ? "look" : "claim", *parameter = has_scheme("sqlite:") ? ":token" : "$5";

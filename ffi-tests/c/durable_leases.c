@@ -3,7 +3,7 @@
 #define _POSIX_C_SOURCE 200809L
 #include "durable.h"
 
-/* Whatever a lead tries that was overtaken, it changes nothing. */
+/* Checks that no call on a superseded lead has an effect. */
 static void expect_stale(const onceflight_table *table, onceflight_lead late)
 {
     onceflight_lead_info info = ONCEFLIGHT_LEAD_INFO_INIT;
@@ -74,14 +74,14 @@ static void renew_sets_lease_duration(void)
     onceflight_lead lead, none = 0;
     onceflight_response *response = NULL;
     caller follower;
-    request.lease_ms = 1000; /* a busy machine takes a while to get to the renewal */
+    request.lease_ms = 1000; /* A busy machine may delay the renewal. */
     lead = lead_for_request(table, request);
     EXPECT(ONCEFLIGHT_OK, onceflight_renew(table, lead, FOREVER));
     request.timeout_ms = 1200;
     EXPECT(ONCEFLIGHT_E_TIMEOUT, onceflight_begin_request(table, &request, &none, &response));
     EXPECT(ONCEFLIGHT_E_INVALID, onceflight_renew(table, lead, 0));
 
-    /* One cut short reaches those who wait already. */
+    /* Shortening a lease also affects existing followers. */
     caller_start_waiting(&follower, table, key, 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_renew(table, lead, 1));
     EXPECT(ONCEFLIGHT_LEAD, caller_outcome(&follower));
@@ -163,7 +163,7 @@ static void hold_blocks_abandoned_key(void)
     EXPECT(ONCEFLIGHT_E_UNKNOWN, caller_outcome(&follower));
     EXPECT(ONCEFLIGHT_E_UNKNOWN, probe(table, key));
     recover.flags = ONCEFLIGHT_RECOVER;
-    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead_for_request(table, recover))); /* says nothing of the first attempt */
+    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead_for_request(table, recover))); /* The first attempt's outcome remains unknown. */
     EXPECT(ONCEFLIGHT_E_UNKNOWN, probe(table, key));
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead_for_request(table, recover), 7, BYTES("found out")));
     CHECK(replays(table, key, 7, "found out"));

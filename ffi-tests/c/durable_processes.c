@@ -101,7 +101,7 @@ static void peer_start(peer *self, const char *lease_ms, const char *heartbeat)
 {
     int commands[2], answers[2];
     REQUIRE(pipe(commands) == 0 && pipe(answers) == 0);
-    /* A later peer that held this one's input open would keep it from its end. */
+    /* If a later peer inherited the pipe, this peer would never see the end of its input. */
     REQUIRE(fcntl(commands[1], F_SETFD, FD_CLOEXEC) == 0 && fcntl(answers[0], F_SETFD, FD_CLOEXEC) == 0);
     fflush(NULL);
     self->pid = fork();
@@ -182,8 +182,8 @@ static void sleep_ms(long ms)
     nanosleep(&span, NULL);
 }
 
-/* Followers elsewhere are told, and needn't look for themselves, which they do once a second. Nothing shows when
- * another process waits, so it is given more time until it does. */
+/* Followers in other processes are notified before their next poll, which happens once a second. The test cannot
+ * observe when the peer starts to wait, so it retries with longer delays. */
 static void follower_in_another_process_is_notified(void)
 {
     onceflight_table *table = opened();
@@ -217,7 +217,7 @@ static void follower_in_another_process_is_notified(void)
     onceflight_table_free(table);
 }
 
-/* A cancel here has a follower in another process lead. */
+/* A cancellation promotes a follower in another process. */
 static void cancel_promotes_in_another_process(void)
 {
     onceflight_table *table = opened();
@@ -325,7 +325,7 @@ static void exactly_one_process_leads(void)
         peer_end(&peers[i]);
 }
 
-/* Nothing happened, but for what the checkpoint says did: so it stays, and what it belongs to. */
+/* A checkpoint records partial work, so the record and its checkpoint survive a cancellation. */
 static void checkpoint_outlives_a_cancel(void)
 {
     onceflight_table *table = opened();
@@ -367,7 +367,7 @@ static void child_of_table_owner(void *argument)
     expect_forked(from_parent);
     EXPECT(ONCEFLIGHT_E_FORKED, onceflight_queue_next(from_parent->queue, FOREVER, &event));
     if (has_scheme("sqlite:")) {
-        /* SQLite itself forbids it: its locks on the file are the parent's. */
+        /* SQLite forbids this, because its locks on the file belong to the parent. */
         EXPECT(ONCEFLIGHT_E_FORKED, open_with(NULL, &table));
         CHECK(table == NULL);
     } else {

@@ -186,7 +186,7 @@ static void deadlines_and_leases_make_the_descriptor_readable(void)
     onceflight_table_free(table);
 }
 
-/* Whoever finds that the time is up, of those who serve the queue. */
+/* A timeout is counted once, whichever thread detects it. */
 static void timeout_is_counted_once(void)
 {
     enum { ROUNDS = 100 };
@@ -227,7 +227,7 @@ static void expired_lease_delivers_unknown_under_hold(void)
     onceflight_table_free(table);
 }
 
-/* An offer nobody reads passes to the next in line, and who missed it is behind them. */
+/* An unread offer passes to the next follower, and the follower that missed it keeps waiting. */
 static void unread_lead_offer_expires(void)
 {
     onceflight_table *table = opened_with(onceflight_options_set_offer_ms, 20, NULL, 0);
@@ -272,7 +272,7 @@ static void leave_suppresses_event(void)
     onceflight_table_free(table);
 }
 
-/* A lead that is in nobody's hands but the queue's goes on with the queue's end. */
+/* Freeing a queue passes its undelivered lead to the next follower. */
 static void freed_queue_promotes_next_follower(void)
 {
     onceflight_table *table = opened_with(onceflight_options_set_offer_ms, HOUR_MS, NULL, 0);
@@ -317,7 +317,7 @@ static void freed_table_ends_pending_waits(void)
     onceflight_queue_free(queue);
 }
 
-/* Many at once, more than there are threads for: each key has one lead, and everybody an outcome. */
+/* With more requests than threads, each key still has one leader and each request an outcome. */
 static void many_requests_each_get_an_outcome(void)
 {
     enum { KEYS = 10, EACH = 10 };

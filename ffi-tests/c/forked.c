@@ -15,7 +15,7 @@ static void use_own_table(void)
     caller_start_waiting(&follower, table, "key", 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
     EXPECT(ONCEFLIGHT_LEAD, caller_outcome(&follower));
-    /* Timers run in the child too: a deadline on the queue, a lease, a window. */
+    /* The child's timers enforce queue deadlines, leases and TTLs. */
     EXPECT(ONCEFLIGHT_OK, onceflight_queue_new(&queue));
     request.timeout_ms = 5;
     EXPECT(ONCEFLIGHT_PENDING, onceflight_begin_async(table, &request, queue, 3, &lead, &response));
@@ -37,7 +37,7 @@ static void child_of_idle_parent(void *argument)
     expect_forked(from_parent);
     EXPECT(ONCEFLIGHT_E_FORKED, onceflight_queue_next(from_parent->queue, FOREVER, &event));
     EXPECT(ONCEFLIGHT_E_FORKED, onceflight_queue_leave(from_parent->queue, 1));
-    /* A response is plain memory. */
+    /* An inherited response remains readable. */
     CHECK(response_is(from_parent->response, 1, "inherited"));
     use_own_table();
     expect_forked(from_parent);
@@ -113,7 +113,7 @@ static void stop_load(pthread_t threads[BUSY])
         REQUIRE(pthread_join(threads[i], NULL) == 0);
 }
 
-/* The child's threads wait for each other's locks, as the parent's did when it forked. */
+/* The child's threads contend for locks, as the parent's threads did at the fork. */
 static void use_a_table_from_many_threads(void)
 {
     onceflight_table *table = new_table(NULL);
@@ -137,7 +137,7 @@ static void child_of_a_busy_parent(void *argument)
     onceflight_table_free(table);
 }
 
-/* A fork may fall between any two instructions of another thread, one that holds a lock of the library included. */
+/* A fork can happen while another thread holds one of the library's locks. */
 static void fork_under_load_does_not_hang(void)
 {
     onceflight_table *table = new_table(NULL);
@@ -190,7 +190,7 @@ static void *apply_until_stopped(void *argument)
     return NULL;
 }
 
-/* The fork may fall into a change, so the child has half a table: it must neither use nor drop it. */
+/* A fork can interrupt an update, so the child must neither use nor drop the table. */
 static void inherited_sessions_fail_in_child(void)
 {
     onceflight_sessions *sessions = NULL;
@@ -201,7 +201,7 @@ static void inherited_sessions_fail_in_child(void)
     EXPECT(ONCEFLIGHT_LEAD, onceflight_sessions_begin(sessions, BYTES("a"), 0, 1, 0, NULL, 0, &response));
     CHECK(failures_in_child(child_with_sessions, sessions) == 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_sessions_record(sessions, BYTES("a"), 0, 1, 0, NULL, 0));
-#ifndef __SANITIZE_ADDRESS__ /* as in main */
+#ifndef __SANITIZE_ADDRESS__ /* main explains this condition. */
     __atomic_store_n(&traffic_over, 0, __ATOMIC_RELEASE);
     REQUIRE(pthread_create(&thread, NULL, apply_until_stopped, sessions) == 0);
     for (i = 0; i < 20 && CHECK(failures_in_child(child_with_sessions, sessions) == 0); i++) {
@@ -242,7 +242,7 @@ static void child_can_fork_again(void)
 int main(void)
 {
     RUN(inherited_handles_fail_only_in_child);
-#ifndef __SANITIZE_ADDRESS__ /* whose allocator, unlike the C library's, doesn't guard its own locks over a fork */
+#ifndef __SANITIZE_ADDRESS__ /* ASan's allocator, unlike libc's, is not fork-safe. */
     RUN(fork_under_load_does_not_hang);
 #else
     (void)fork_under_load_does_not_hang;

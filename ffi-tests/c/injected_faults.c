@@ -14,7 +14,7 @@ static onceflight_response *cached_response(void)
     return response;
 }
 
-/* Memory of the library, read past its end. */
+/* Reads past the end of a buffer that the library has allocated. */
 static int overflow(void)
 {
     onceflight_response *response = cached_response();

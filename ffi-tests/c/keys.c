@@ -81,7 +81,7 @@ static void header_is_a_name_and_a_value(void)
     static const char *const bad[] = {"no colon", ": no name", "name : blank", "split: a\r\nb: c", ""};
     digest reference = request_key("GET", "/", "Accept: text/plain", "", SECRET), out;
     size_t i;
-    /* What has no meaning in HTTP has none here. */
+    /* Differences that HTTP ignores do not change the key. */
     CHECK(same(reference, request_key("GET", "/", "accept:  text/plain ", "", SECRET)));
     for (i = 0; i < sizeof bad / sizeof *bad; i++) {
         onceflight_slice header = slice(bad[i]);

@@ -116,7 +116,7 @@ static void table_can_be_freed_before_queue(void)
     onceflight_table_free(table);
     EXPECT(ONCEFLIGHT_OK, onceflight_queue_next(queue, FOREVER, &event));
     CHECK(event.tag == 1 && event.outcome == ONCEFLIGHT_E_CLOSED && event.lead == 0 && event.response == NULL);
-    /* The queue goes on with other tables. */
+    /* The queue still works with other tables. */
     lead = lead_of(next, "key");
     EXPECT(ONCEFLIGHT_PENDING, onceflight_begin_async(next, &request, queue, 2, &lead, &response));
     onceflight_table_free(next);
@@ -138,7 +138,7 @@ static void unread_response_on_a_queue_outlives_its_table(void)
     onceflight_queue_free(read);
     CHECK(response_is(event.response, 6, "unread"));
     onceflight_response_free(event.response);
-    onceflight_queue_free(unread); /* the leak checker holds it to freeing what it kept */
+    onceflight_queue_free(unread); /* The leak checker verifies that the unread event is freed. */
 }
 
 /* Begins and settles keys until another thread closes the table. */

@@ -26,7 +26,7 @@ static void waiters_of_a_key_are_limited(void)
     caller_start_waiting(&follower, table, "key", 0);
     EXPECT(ONCEFLIGHT_E_OVERLOADED, onceflight_begin(table, BYTES("key"), FOREVER, &none, &response));
     EXPECT(ONCEFLIGHT_E_OVERLOADED, onceflight_begin(table, BYTES("key"), 1, &none, &response));
-    /* Who doesn't wait needs no place in the line. */
+    /* A caller that does not wait is not counted as a follower. */
     EXPECT(ONCEFLIGHT_E_TIMEOUT, onceflight_begin(table, BYTES("key"), 0, &none, &response));
     other = lead_of(table, "other");
     caller_start_waiting(&elsewhere, table, "other", 1);
@@ -72,7 +72,7 @@ static void cache_never_exceeds_byte_limit(void)
         CHECK(stats_of(table).completed_bytes == stats_of(table).completed * 100);
     }
     CHECK(stats_of(table).completed > 0);
-    /* One that alone is more than the window holds is shared and not kept. */
+    /* A response that exceeds the cache's whole capacity is shared, but not cached. */
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead_of(table, "large"), 0, body, sizeof body));
     CHECK(stats_of(table).completed_bytes <= 1000);
     EXPECT(ONCEFLIGHT_LEAD, probe(table, "large"));
@@ -96,7 +96,7 @@ static void *complete_many(void *argument)
     return NULL;
 }
 
-/* Looked at once it is at rest: statistics are gathered shard by shard, so that traffic blurs them. */
+/* The statistics are read after the threads finish, because they are not an atomic snapshot of all shards. */
 static void concurrent_completions_respect_entry_limit(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS,
@@ -125,7 +125,7 @@ static void keys_are_limited_in_length(void)
     onceflight_table_free(table);
 }
 
-/* A completion that is refused leaves the lead live. */
+/* A rejected completion leaves the lead active. */
 static void responses_are_limited_in_length(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_max_response_len, 4, NULL, 0);
@@ -168,7 +168,7 @@ static void oversized_response_is_declined_unless_at_most_once(void)
     }
 }
 
-/* Lengths no memory has: refused before a byte is read. */
+/* A length that no allocation can have is rejected before any byte is read. */
 static void impossible_lengths_are_rejected(void)
 {
     static const size_t huge[] = {SIZE_MAX, SIZE_MAX - 1, SIZE_MAX / 2 + 1, SIZE_MAX / 2, UINT32_MAX};

@@ -67,7 +67,7 @@ static void other_calls_reject_null(void)
     EXPECT(ONCEFLIGHT_E_NULL, onceflight_request_key("GET", "/", NULL, 1, NULL, 0, NULL, out));
     EXPECT(ONCEFLIGHT_E_NULL, onceflight_request_key("GET", "/", NULL, 0, NULL, 1, NULL, out));
     EXPECT(ONCEFLIGHT_E_NULL, onceflight_request_key("GET", "/", NULL, 0, NULL, 0, NULL, NULL));
-    /* The lead is as it was. */
+    /* The lead is still active. */
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 0, NULL, 0));
     onceflight_table_free(table);
 }
@@ -315,7 +315,7 @@ static void call_may_fail_during_thread_exit(void)
     REQUIRE(pthread_join(thread, NULL) == 0);
     EXPECT(ONCEFLIGHT_E_STALE, exiting.before);
     EXPECT(ONCEFLIGHT_E_STALE, exiting.in_destructor);
-    /* The detail may be lost by then, but asking for its size is no fault. */
+    /* The message may already be destroyed, but querying its size must be safe. */
     EXPECT(ONCEFLIGHT_E_BUFFER, exiting.detail);
     CHECK(exiting.size > 0);
     pthread_key_delete(exiting.key);

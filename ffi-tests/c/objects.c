@@ -7,7 +7,7 @@
 typedef struct object {
     int alive;
     sem_t destroyed;
-    const onceflight_table *table; /* that the destructor uses, or NULL */
+    const onceflight_table *table; /* The destructor uses this table, unless it is NULL. */
 } object;
 
 static void destroy(void *pointer)
@@ -58,7 +58,7 @@ static void all_callers_receive_the_object(void)
     CHECK(response_is(replayed, 0, ""));
     onceflight_response_free(replayed);
     onceflight_table_free(table);
-    CHECK(shared.alive == 1); /* for the follower */
+    CHECK(shared.alive == 1); /* The follower still holds the object. */
     onceflight_response_free(follower.response);
     CHECK(shared.alive == 0);
 }
@@ -73,7 +73,7 @@ static void object_is_destroyed_with_last_reference(void)
     make(&third, NULL);
     complete(table, lead_of(table, "first"), &first);
     complete(table, lead_of(table, "second"), &second);
-    CHECK(first.alive == 0 && second.alive == 1); /* there is room for one */
+    CHECK(first.alive == 0 && second.alive == 1); /* The capacity is one entry. */
     EXPECT(ONCEFLIGHT_OK, onceflight_forget(table, BYTES("second")));
     CHECK(second.alive == 0);
     complete(table, lead_of(table, "third"), &third);
@@ -114,7 +114,7 @@ static void caller_owns_object_after_error(void)
     EXPECT(ONCEFLIGHT_E_NULL, onceflight_complete_object(NULL, lead, &own, destroy, &followers));
     EXPECT(ONCEFLIGHT_E_STALE, onceflight_complete_object(table, lead + 1, &own, destroy, &followers));
     CHECK(own.alive == 1 && followers == 0);
-    EXPECT(ONCEFLIGHT_OK, onceflight_complete_object(table, lead, &own, NULL, &followers)); /* static, say */
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete_object(table, lead, &own, NULL, &followers)); /* A static object needs no destructor. */
     CHECK(own.alive == 1);
     onceflight_table_free(table);
 }

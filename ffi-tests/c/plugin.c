@@ -10,7 +10,7 @@ int keep(void *object, void (*destroy)(void *object));
 int keep(void *object, void (*destroy)(void *object))
 {
     onceflight_options *options = onceflight_options_new();
-    onceflight_table *table = NULL; /* which stays */
+    onceflight_table *table = NULL; /* The table is deliberately leaked. */
     onceflight_lead lead = 0;
     onceflight_response *response = NULL;
     uint64_t followers;
@@ -40,7 +40,7 @@ static void *use(void *destroyed)
 
 int main(int count, char **arguments)
 {
-    pthread_t user; /* a thread that still lives would keep the plugin loaded */
+    pthread_t user; /* The call runs on a thread that exits, because a live thread would keep the plugin loaded. */
     void *used = NULL;
     sem_t destroyed;
     void *plugin = dlopen(arguments[count - 1], RTLD_NOW | RTLD_LOCAL);

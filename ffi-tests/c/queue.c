@@ -1,7 +1,9 @@
 /* The queue's file descriptor with poll and epoll, concurrent readers, and timeouts that race
  * with lead offers. durable_queue.c tests the outcomes. */
 #define _POSIX_C_SOURCE 200809L
+#ifdef __linux__
 #include <sys/epoll.h>
+#endif
 
 #include "support.h"
 
@@ -86,7 +88,7 @@ static void completion_arrives_as_an_event(void)
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 200, BYTES("body")));
     first = polled_event(queue);
     CHECK(first.outcome == ONCEFLIGHT_SHARED && first.lead == 0 && response_is(first.response, 200, "body"));
-    /* One event is read: the other still makes the descriptor readable. */
+    /* The descriptor stays readable while the second event is unread. */
     second = polled_event(queue);
     CHECK(second.outcome == ONCEFLIGHT_SHARED && response_is(second.response, 200, "body"));
     CHECK((first.tag == 11 && second.tag == UINT64_MAX) || (first.tag == UINT64_MAX && second.tag == 11));
@@ -99,7 +101,7 @@ static void completion_arrives_as_an_event(void)
     onceflight_table_free(table);
 }
 
-/* As event loops do that read what they watch. */
+/* Some event loops read from the descriptors that they watch. */
 static void event_loop_may_drain_the_descriptor(void)
 {
     onceflight_table *table = new_table(NULL);
@@ -110,11 +112,11 @@ static void event_loop_may_drain_the_descriptor(void)
     char byte;
     begin_pending(table, "key", queue, 1);
     begin_pending(table, "key", queue, 2);
-    CHECK(read(fd, &byte, 1) == -1); /* it doesn't block */
+    CHECK(read(fd, &byte, 1) == -1); /* The descriptor is non-blocking. */
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 0, NULL, 0));
     REQUIRE(readable(fd, HANG_MS) && read(fd, &byte, 1) == 1);
     EXPECT(ONCEFLIGHT_OK, onceflight_queue_take(queue, 0, &tag, NULL, NULL, NULL));
-    /* One is left. */
+    /* One event remains. */
     REQUIRE(readable(fd, HANG_MS) && read(fd, &byte, 1) == 1);
     EXPECT(ONCEFLIGHT_OK, onceflight_queue_take(queue, 0, &tag, NULL, NULL, NULL));
     CHECK(is_empty(queue));
@@ -126,6 +128,7 @@ static void event_loop_may_drain_the_descriptor(void)
     onceflight_table_free(table);
 }
 
+#ifdef __linux__
 static void descriptor_works_with_epoll(void)
 {
     onceflight_table *table = new_table(NULL);
@@ -153,6 +156,7 @@ static void descriptor_works_with_epoll(void)
     onceflight_queue_free(queue);
     onceflight_table_free(table);
 }
+#endif
 
 static void next_honours_its_timeout(void)
 {
@@ -194,7 +198,7 @@ static void read_offer_does_not_expire(void)
     onceflight_event event = ONCEFLIGHT_EVENT_INIT;
     onceflight_lead none = 0;
     onceflight_response *response = NULL;
-    /* A slow machine may not read it in time: again, then. */
+    /* On a slow machine the offer may expire before it is read, so the test retries. */
     while (event.outcome != ONCEFLIGHT_LEAD) {
         onceflight_queue_free(queue);
         onceflight_table_free(table);
@@ -227,7 +231,7 @@ static int timed_out_once(const onceflight_table *table, const onceflight_queue 
            stats.timeouts == 1 && stats.shared == 0 && is_empty(queue);
 }
 
-/* The wait's time is up while it holds an offer. The offer passes on, and the wait isn't forgotten. */
+/* A wait times out while it holds an offer. The offer passes to the next follower, and the timeout is reported. */
 static void timeout_during_unread_offer_is_reported(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_offer_ms, 200, NULL, 0);
@@ -246,7 +250,7 @@ static void timeout_during_unread_offer_is_reported(void)
     onceflight_table_free(table);
 }
 
-/* The same, with nobody else in line: the offer has lapsed, and whoever begins next takes it. */
+/* Without other followers, the expired offer goes to the next caller. */
 static void timeout_after_expired_offer_is_reported(void)
 {
     onceflight_table *table = offering_table();
@@ -265,7 +269,7 @@ static void timeout_after_expired_offer_is_reported(void)
     onceflight_table_free(table);
 }
 
-/* Its event was due before the outcome came: reading it late doesn't change it. */
+/* The wait timed out before the completion, so its event is a timeout even if it is read later. */
 static void timeout_event_survives_later_completion(void)
 {
     int forgotten;
@@ -277,7 +281,7 @@ static void timeout_event_survives_later_completion(void)
         begin_pending_with_timeout(table, late, 1, 0);
         begin_pending(table, "key", other, 8);
         CHECK(readable(onceflight_queue_fd(late), HANG_MS));
-        /* A forgotten flight that fails has its followers begin again: not one that is no follower any more. */
+        /* When a forgotten flight fails, its followers restart, except those that have timed out. */
         if (forgotten)
             EXPECT(ONCEFLIGHT_OK, onceflight_forget(table, BYTES("key")));
         EXPECT(ONCEFLIGHT_OK, forgotten ? onceflight_cancel(table, lead) : onceflight_complete(table, lead, 0, NULL, 0));
@@ -291,8 +295,8 @@ static void timeout_event_survives_later_completion(void)
     }
 }
 
-/* HOLD: the one that may recover runs out of time with the offer in its hand. Those behind it learn that the
- * outcome is unknown, and who comes to recover leads. */
+/* With ONCEFLIGHT_HOLD, the recovering caller times out while it holds the offer. The other followers get an
+ * unknown outcome, and the next recovering caller leads. */
 static void timed_out_recovery_releases_followers_under_hold(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_on_lease_expired, ONCEFLIGHT_HOLD,
@@ -359,7 +363,7 @@ static void event_goes_to_one_reader(void)
     onceflight_table_free(table);
 }
 
-/* A queue is read while another thread settles, times out and leaves: every tag is told exactly once. */
+/* Each tag gets exactly one event while another thread settles, times out and cancels waits. */
 enum { TAGS = 2000 };
 
 static const onceflight_table *busy;
@@ -414,7 +418,11 @@ int main(void)
     RUN(known_outcome_is_returned_immediately);
     RUN(completion_arrives_as_an_event);
     RUN(event_loop_may_drain_the_descriptor);
+#ifdef __linux__
     RUN(descriptor_works_with_epoll);
+#else
+    SKIP(descriptor_works_with_epoll);
+#endif
     RUN(next_honours_its_timeout);
     RUN(unread_offer_passes_to_new_caller);
     RUN(read_offer_does_not_expire);

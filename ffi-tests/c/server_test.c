@@ -31,7 +31,7 @@ static void start_server(void)
         dup2(channel[1], STDOUT_FILENO);
         close(channel[0]);
         close(channel[1]);
-        /* The window keeps a client that a busy machine starts late from running the work again. */
+        /* The TTL keeps a client that starts late on a busy machine from repeating the work. */
         execl(program, program, "--port", "0", "--delay-ms", "500", "--window-ms", "600000", (char *)NULL);
         perror(program);
         _exit(127);

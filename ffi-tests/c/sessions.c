@@ -48,7 +48,7 @@ static void later_incarnation_fences_the_earlier(void)
     EXPECT(ONCEFLIGHT_E_FENCED, keep_alive(sessions, "a", first, 0));
     EXPECT(ONCEFLIGHT_E_EXPIRED, begin(sessions, "a", second + 1, 1));
     EXPECT(ONCEFLIGHT_LEAD, begin(sessions, "a", second, 1));
-    onceflight_sessions_free(sessions); /* with an entry open */
+    onceflight_sessions_free(sessions); /* An entry is still open. */
 }
 
 static void request_without_session_is_not_executed(void)
@@ -61,7 +61,7 @@ static void request_without_session_is_not_executed(void)
     EXPECT(ONCEFLIGHT_E_EXPIRED, peek(sessions, "a", a, 1));
     EXPECT(ONCEFLIGHT_E_EXPIRED, keep_alive(sessions, "a", a, 0));
     EXPECT(ONCEFLIGHT_E_EXPIRED, begin(sessions, "never", 1, 1));
-    EXPECT(ONCEFLIGHT_E_EXPIRED, begin(sessions, "never", 0, 2)); /* implicitly only by the first request */
+    EXPECT(ONCEFLIGHT_E_EXPIRED, begin(sessions, "never", 0, 2)); /* Only the first request registers a client implicitly. */
     CHECK(state_of(sessions).sessions == 0);
     onceflight_sessions_free(sessions);
 }
@@ -73,14 +73,14 @@ static void window_accepts_any_order_and_advances_with_ack(void)
     execute(sessions, "a", a, 4, "4");
     execute(sessions, "a", a, 2, "2");
     EXPECT(ONCEFLIGHT_E_WINDOW_FULL, begin(sessions, "a", a, 5));
-    EXPECT(ONCEFLIGHT_OK, peek(sessions, "a", a, 5)); /* which doesn't know what was acknowledged since */
+    EXPECT(ONCEFLIGHT_OK, peek(sessions, "a", a, 5)); /* A peek does not check the window. */
     execute(sessions, "a", a, 1, "1");
     EXPECT(ONCEFLIGHT_REPLAYED, outcome_of(sessions, "a", a, 4, 3, NO_DIGEST, 0));
     EXPECT(ONCEFLIGHT_E_SEQ_STALE, begin(sessions, "a", a, 2));
     EXPECT(ONCEFLIGHT_E_SEQ_STALE, peek(sessions, "a", a, 2));
     execute(sessions, "a", a, 6, "6");
     EXPECT(ONCEFLIGHT_E_WINDOW_FULL, begin(sessions, "a", a, 7));
-    EXPECT(ONCEFLIGHT_REPLAYED, outcome_of(sessions, "a", a, 4, 1, NO_DIGEST, 0)); /* the floor doesn't fall */
+    EXPECT(ONCEFLIGHT_REPLAYED, outcome_of(sessions, "a", a, 4, 1, NO_DIGEST, 0)); /* The acknowledged number never decreases. */
     EXPECT(ONCEFLIGHT_E_SEQ_STALE, begin(sessions, "a", a, 1));
     execute(sessions, "a", a, 3, "3");
     CHECK(state_of(sessions).response_bytes == 3);
@@ -135,7 +135,7 @@ static void open_entry_rejects_other_changes(void)
     EXPECT(ONCEFLIGHT_E_INVALID, record(sessions, "a", a + 1, 1, 0, "another incarnation"));
     EXPECT(ONCEFLIGHT_E_INVALID, record(sessions, "b", a, 1, 0, "another client"));
     EXPECT(ONCEFLIGHT_E_NULL, onceflight_sessions_record(sessions, BYTES("a"), a, 1, 0, NULL, 1));
-    /* What only looks goes on. */
+    /* Read-only calls still work. */
     EXPECT(ONCEFLIGHT_REPLAYED, peek(sessions, "a", a, 2));
     EXPECT(ONCEFLIGHT_OK, peek(sessions, "a", a, 1));
     CHECK(state_of(sessions).sessions == 1 && state_of(sessions).now_ms == 0);
@@ -164,7 +164,7 @@ static void oversized_response_is_not_executed_again(void)
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, outcome_of(sessions, "a", a, 1, 0, DIGEST, 0));
     EXPECT(ONCEFLIGHT_E_CONFLICT, outcome_of(sessions, "a", a, 1, 0, OTHER_DIGEST, 0));
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, peek(sessions, "a", a, 1));
-    /* Neither is one that its session has no room for. */
+    /* A response that exceeds the session's capacity is not cached either. */
     execute(sessions, "a", a, 2, "1234");
     EXPECT(ONCEFLIGHT_LEAD, begin(sessions, "a", a, 3));
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, record(sessions, "a", a, 3, 0, "123"));
@@ -180,7 +180,7 @@ static void byte_limit_evicts_whole_sessions(void)
     uint64_t a = registered(sessions, "a"), b = registered(sessions, "b"), c = registered(sessions, "c");
     execute(sessions, "a", a, 1, "1234");
     execute(sessions, "b", b, 1, "1234");
-    EXPECT(ONCEFLIGHT_REPLAYED, begin(sessions, "a", a, 1)); /* used later than b's */
+    EXPECT(ONCEFLIGHT_REPLAYED, begin(sessions, "a", a, 1)); /* Session a is now more recently used than b. */
     execute(sessions, "c", c, 1, "12");
     CHECK(state_of(sessions).sessions == 2 && state_of(sessions).response_bytes == 6);
     EXPECT(ONCEFLIGHT_E_EXPIRED, begin(sessions, "b", b, 1));
@@ -196,7 +196,7 @@ static void new_session_evicts_least_recently_used(void)
     a = registered(sessions, "a");
     b = registered(sessions, "b");
     EXPECT(ONCEFLIGHT_OK, keep_alive(sessions, "a", a, 0));
-    EXPECT(ONCEFLIGHT_OK, peek(sessions, "b", b, 1)); /* a look is no use */
+    EXPECT(ONCEFLIGHT_OK, peek(sessions, "b", b, 1)); /* A peek does not count as a use. */
     c = registered(sessions, "c");
     EXPECT(ONCEFLIGHT_E_EXPIRED, begin(sessions, "b", b, 1));
     EXPECT(ONCEFLIGHT_OK, peek(sessions, "a", a, 1));
@@ -209,14 +209,14 @@ static void sessions_expire_only_by_log_time(void)
     onceflight_sessions *sessions = new_sessions();
     uint64_t a = registered_as(sessions, "a", "n", 5000), b = registered_as(sessions, "b", "n", 5000);
     EXPECT(ONCEFLIGHT_OK, keep_alive(sessions, "a", a, 5400));
-    EXPECT(ONCEFLIGHT_LEAD, outcome_of(sessions, "b", b, 1, 0, NO_DIGEST, 100)); /* time doesn't go back */
+    EXPECT(ONCEFLIGHT_LEAD, outcome_of(sessions, "b", b, 1, 0, NO_DIGEST, 100)); /* The table's clock never goes back. */
     EXPECT(ONCEFLIGHT_OK, record(sessions, "b", b, 1, 0, "x"));
     CHECK(state_of(sessions).now_ms == 5400);
     EXPECT(ONCEFLIGHT_REPLAYED, outcome_of(sessions, "b", b, 1, 0, NO_DIGEST, 5800));
     CHECK(expired_by(sessions, 6399) == 0);
     CHECK(expired_by(sessions, 6400) == 1);
     EXPECT(ONCEFLIGHT_E_EXPIRED, begin(sessions, "a", a, 1));
-    EXPECT(ONCEFLIGHT_E_EXPIRED, outcome_of(sessions, "b", b, 1, 0, NO_DIGEST, 6800)); /* gone before it is looked for */
+    EXPECT(ONCEFLIGHT_E_EXPIRED, outcome_of(sessions, "b", b, 1, 0, NO_DIGEST, 6800)); /* The session expires before the lookup. */
     CHECK(state_of(sessions).sessions == 0 && state_of(sessions).now_ms == 6800);
     CHECK(expired_by(sessions, FOREVER) == 0);
     onceflight_sessions_free(sessions);
@@ -241,7 +241,7 @@ static void client_may_register_by_its_first_request(void)
     uint64_t seq;
     for (seq = 1; seq <= 9; seq++)
         execute(sessions, "a", 0, seq, "x");
-    EXPECT(ONCEFLIGHT_REPLAYED, begin(sessions, "a", 0, 6)); /* its window follows the highest number */
+    EXPECT(ONCEFLIGHT_REPLAYED, begin(sessions, "a", 0, 6)); /* The window follows the highest sequence number. */
     EXPECT(ONCEFLIGHT_E_SEQ_STALE, begin(sessions, "a", 0, 5));
     EXPECT(ONCEFLIGHT_OK, unregister(sessions, "a"));
     EXPECT(ONCEFLIGHT_E_EXPIRED, begin(sessions, "a", 0, 9));

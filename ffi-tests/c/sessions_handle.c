@@ -28,13 +28,13 @@ static void replicas_and_restored_tables_agree(void)
     CHECK(same_state(one, other));
     bytes = snapshot_of(one);
     apply(one, 40, 60);
-    CHECK(!same_state(one, other)); /* or that comparison is worth nothing */
+    CHECK(!same_state(one, other)); /* This shows that the comparison can fail. */
     copy = restored_from(bytes);
     CHECK(same_state(copy, other));
-    apply(copy, 30, 60); /* entries that it has already, too */
+    apply(copy, 30, 60); /* The range includes entries that were already applied. */
     CHECK(same_state(copy, one));
     CHECK(state_of(copy).sessions == 7 && state_of(copy).now_ms == 590);
-    /* The limits came with the snapshot. */
+    /* The snapshot includes the limits. */
     EXPECT(ONCEFLIGHT_E_WINDOW_FULL, begin(copy, "a", registered_as(copy, "a", "n", 590), 12));
     CHECK(expired_by(copy, 1590) == 7);
     onceflight_response_free(bytes);
@@ -147,11 +147,11 @@ static void save_returns_changed_rows(void)
     size_t i;
     memset(&rows, 0, sizeof rows);
     apply(sessions, 0, 20);
-    save(sessions, &rows, 8); /* seven sessions, and the table */
+    save(sessions, &rows, 8); /* There are seven sessions and the table's row. */
     save(sessions, &rows, 1);
     apply(sessions, 20, 22);
     EXPECT(ONCEFLIGHT_OK, unregister(sessions, "c"));
-    save(sessions, &rows, 4); /* a's and g's, c's deletion, and the table */
+    save(sessions, &rows, 4); /* The changes are a, g, the deletion of c and the table's row. */
     REQUIRE(load(&rows, &loaded) == ONCEFLIGHT_OK);
     CHECK(same_state(loaded, sessions));
     save(loaded, &rows, 1);
@@ -160,7 +160,7 @@ static void save_returns_changed_rows(void)
     CHECK(same_state(loaded, sessions));
     onceflight_sessions_free(sessions);
 
-    /* A row that is corrupt, or missing. */
+    /* A corrupt or missing row is rejected. */
     sessions = (onceflight_sessions *)(void *)&check_failures;
     rows.own.data[20] ^= 1;
     EXPECT(ONCEFLIGHT_E_FORMAT, load(&rows, &sessions));
@@ -188,7 +188,7 @@ static void rows_are_independent_handles(void)
     EXPECT(ONCEFLIGHT_E_INVALID, onceflight_rows_at(rows, 2, &client, &row));
     CHECK(client.data == NULL && client.len == 0 && row.data == NULL && row.len == 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_rows_at(rows, 0, &client, &row));
-    CHECK(client.data != NULL && client.len == 0 && row.len > 0); /* the empty name isn't none */
+    CHECK(client.data != NULL && client.len == 0 && row.len > 0); /* An empty name differs from a missing one. */
 
     EXPECT(ONCEFLIGHT_E_NULL, onceflight_rows_at(NULL, 0, &client, &row));
     CHECK(client.data == NULL && row.data == NULL);
@@ -246,8 +246,8 @@ static void out_of_range_limits_are_rejected(void)
     REJECTED(window, UINT64_C(1) << 32 | 1);
     REJECTED(timeout_ms, 0);
     REJECTED(max_response_len, (UINT64_C(1) << 31) + 1);
-    REJECTED(max_bytes, 1); /* less than one session may have */
-    REJECTED(struct_size, offsetof(onceflight_session_limits, refuse_when_full) - 1); /* shorter than the first release had */
+    REJECTED(max_bytes, 1); /* This is below the limit of a single session. */
+    REJECTED(struct_size, offsetof(onceflight_session_limits, refuse_when_full) - 1); /* This is smaller than in the first release. */
     REJECTED(struct_size, 0);
 #undef REJECTED
     memset(&larger, 0, sizeof larger);
@@ -281,7 +281,7 @@ static void client_names_are_binary_and_limited_in_length(void)
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, onceflight_sessions_register(sessions, NULL, 0, longest, 256, 0, &number));
     EXPECT(ONCEFLIGHT_E_MALFORMED, onceflight_sessions_begin(sessions, longest, 256, 1, 1, 0, NULL, 0, &response));
     CHECK(number == 0 && response == NULL);
-    /* A length that was made up isn't read. */
+    /* An impossible length is rejected before any byte is read. */
     EXPECT(ONCEFLIGHT_E_EXPIRED, onceflight_sessions_peek(sessions, longest, SIZE_MAX / 2, 1, 1, &response));
     EXPECT(ONCEFLIGHT_E_EXPIRED, onceflight_sessions_keep_alive(sessions, longest, SIZE_MAX / 2, 1, 0));
     EXPECT(ONCEFLIGHT_E_EXPIRED, onceflight_sessions_unregister(sessions, longest, SIZE_MAX / 2));
@@ -386,7 +386,7 @@ static void *read_during_apply(void *argument)
             onceflight_sessions_free(copy);
             onceflight_response_free(response);
         } else {
-            self->wrong += code != ONCEFLIGHT_E_INVALID; /* an entry is open */
+            self->wrong += code != ONCEFLIGHT_E_INVALID; /* An entry is open. */
         }
         __atomic_add_fetch(&self->snapshots, code == ONCEFLIGHT_OK, __ATOMIC_RELEASE);
     }
@@ -412,8 +412,8 @@ static void peek_and_snapshot_are_safe_during_apply(void)
         EXPECT(ONCEFLIGHT_OK, record(sessions, "b", b, seq, 0, "x"));
         seq++;
         if (seq > ENTRIES) {
-            /* No entry is open here. Where threads take turns of a fixed length, as under valgrind, this one may end each
-               of its turns with one open, and nobody would ever take a snapshot. */
+            /* This thread yields while no entry is open. With fixed time slices, as under Valgrind, it could
+             * otherwise always be preempted inside an entry, and no snapshot would succeed. */
             sched_yield();
             while (i < READERS && __atomic_load_n(&readers[i].snapshots, __ATOMIC_ACQUIRE) > 0)
                 i++;

@@ -5,7 +5,9 @@
 #include <string>
 #include <thread>
 
+#ifndef _WIN32
 #include <sys/resource.h>
+#endif
 #include <unistd.h>
 
 #include "../c/check.h"
@@ -84,7 +86,7 @@ void store_rejects_object_before_work_runs()
 void oversized_result_is_not_recomputed()
 {
     if (in_memory())
-        return; // there, the others do their own work
+        return; // With a store, each caller does its own work.
     const auto table = Table::open(url, Options().max_response_len(4).completed_ttl(1h));
     const auto key = new_key();
     const auto large = table.run(key, [] { return "too large"; });
@@ -128,7 +130,7 @@ void successor_has_the_checkpoint()
         const auto details = first.lead().details();
         CHECK(details.attempt == 1 && details.checkpoint.body() == "half done");
         fence = details.fence;
-        // Dropped, it abandons.
+        // The lead's destructor abandons it.
     }
     auto second = table.begin(key);
     const auto details = second.lead().details();
@@ -162,7 +164,8 @@ void queue_delivers_events()
     CHECK(event && event->tag == 7 && event->outcome.response().status() == 3 && event->outcome.response().body() == "body");
 }
 
-// Writes fail while files may have no more than a byte.
+#ifndef _WIN32
+// A file size limit of one byte makes the store's writes fail.
 void leader_gets_result_when_store_write_fails()
 {
     const auto table = Table::open(url, Options().store_timeout(1s));
@@ -170,7 +173,7 @@ void leader_gets_result_when_store_write_fails()
     REQUIRE(getrlimit(RLIMIT_FSIZE, &before) == 0);
     none = before;
     none.rlim_cur = 1;
-    const auto unignored = std::signal(SIGXFSZ, SIG_IGN);
+    const auto previous_handler = std::signal(SIGXFSZ, SIG_IGN);
     {
         const auto answer = table.run(new_key(), [&] {
             REQUIRE(setrlimit(RLIMIT_FSIZE, &none) == 0);
@@ -180,9 +183,10 @@ void leader_gets_result_when_store_write_fails()
         EXPECT(ONCEFLIGHT_E_STORE, thrown([&] { (void)table.begin(new_key()); }));
     }
     REQUIRE(setrlimit(RLIMIT_FSIZE, &before) == 0);
-    std::signal(SIGXFSZ, unignored);
+    std::signal(SIGXFSZ, previous_handler);
     CHECK(table.run(new_key(), [] { return "x"; }).role() == Role::led);
 }
+#endif
 
 void sql_returns_statement_text()
 {
@@ -206,8 +210,12 @@ int main(int argc, char **argv)
     RUN(leader_receives_its_own_exception);
     RUN(queue_delivers_events);
     const auto sqlite = url.rfind("sqlite:", 0) == 0;
+#ifdef _WIN32
+    SKIP(leader_gets_result_when_store_write_fails);
+#else
     if (sqlite)
         RUN(leader_gets_result_when_store_write_fails);
+#endif
     if (sqlite || url.rfind("postgres:", 0) == 0)
         RUN(sql_returns_statement_text);
     return check_done("durable_raii");
