@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Coroutine
 from typing import Any, Callable, Protocol, TypeVar, overload
 
-from typing_extensions import Concatenate, ParamSpec, Self
+from typing_extensions import ParamSpec, Self
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -16,6 +16,7 @@ B = ParamSpec("B")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 S = TypeVar("S")
+S_contra = TypeVar("S_contra", contravariant=True)
 
 
 class Untyped:
@@ -62,21 +63,25 @@ class BoundMethod(Controls[P, R_co], Protocol[P, B, R_co]):  # type: ignore[misc
     def __call__(self, /, *args: B.args, **kwargs: B.kwargs) -> R_co: ...
 
 
+class Unbound(Protocol[S_contra, B, R_co]):
+    """A function whose first parameter has the type ``S_contra``. mypy does not infer that type from
+    ``Function[Concatenate[S, B], R]``, and would therefore bind every function, even a static method.
+    """
+
+    def __call__(self, first: S_contra, /, *args: B.args, **kwargs: B.kwargs) -> R_co: ...
+
+
 class Function(Controls[P, R_co], Protocol[P, R_co]):  # type: ignore[misc]
     """A decorated function. The overloads of ``__get__`` cover class methods, methods and static methods."""
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
 
     @overload
-    def __get__(
-        self: Function[Concatenate[type[S], B], R], instance: S | None, owner: type[S], /
-    ) -> BoundMethod[P, B, R]: ...
+    def __get__(self: Unbound[S, B, R], instance: object, owner: S, /) -> BoundMethod[P, B, R]: ...
     @overload
     def __get__(self, instance: None, owner: type[Any], /) -> Self: ...
     @overload
-    def __get__(
-        self: Function[Concatenate[S, B], R], instance: S, owner: type[Any] | None = None, /
-    ) -> BoundMethod[P, B, R]: ...
+    def __get__(self: Unbound[S, B, R], instance: S, owner: type[Any] | None = None, /) -> BoundMethod[P, B, R]: ...
     @overload
     def __get__(self, instance: object, owner: type[Any] | None = None, /) -> Self: ...
 
