@@ -2,6 +2,7 @@
 
 import asyncio
 import ctypes
+import dataclasses
 import itertools
 import math
 import os
@@ -26,6 +27,11 @@ LONG = 3600
 
 class Value:
     pass
+
+
+@dataclasses.dataclass(unsafe_hash=True)
+class Settings:
+    currency: str
 
 
 def numbering(table, **options):
@@ -85,6 +91,13 @@ class Hits(unittest.TestCase):
         load = dedupe(Table(completed_ttl=LONG))(lambda item, settings=settings: settings["currency"])
         hit_twice(load, "tea")
         settings["currency"] = "USD"
+        self.assertEqual(load("tea"), "USD")
+
+    def test_changed_default_value_that_is_hashable_changes_the_key(self):
+        settings = Settings("EUR")
+        load = dedupe(Table(completed_ttl=LONG))(lambda item, settings=(settings,): settings[0].currency)
+        hit_twice(load, "tea")
+        settings.currency = "USD"
         self.assertEqual(load("tea"), "USD")
 
     def test_empty_key_stays_invalid_for_a_call_with_arguments(self):

@@ -2,8 +2,10 @@
 
 import asyncio
 import dataclasses
+import gc
 import threading
 import unittest
+import weakref
 
 from test_refresh import ALWAYS_STALE
 from test_stale import LONG, InMemory, Query, wait_for_refreshes
@@ -23,6 +25,12 @@ class Client:
 
     name: str
     lock: object = dataclasses.field(default_factory=threading.Lock, compare=False)
+
+
+@dataclasses.dataclass
+class Tenant:
+    name: str
+    log: list = dataclasses.field(default_factory=list, compare=False)
 
 
 class Chat:
@@ -158,6 +166,41 @@ class Memory(InMemory, Cases, unittest.TestCase):
         answers = chat.change_during_refresh(dedupe(Traced(), **ALWAYS_STALE)(chat))
         self.assertEqual(answers, ["1: hello", "1: hello", "2: hello"])
 
+    def test_function_whose_refreshes_are_all_discarded_refreshes_in_the_foreground(self):
+        def refresh_of(page, changes_key):
+            """Returns the thread of a key's refresh. Each page has its own key, so that no backoff applies."""
+            load({"page": page}, False)
+            load({"page": page}, changes_key)
+            wait_for_refreshes()
+            return threads[-1]
+
+        @dedupe(self.table(), key=lambda query, changes_key: query, **ALWAYS_STALE)
+        def load(query, changes_key):
+            threads.append(threading.current_thread())
+            if changes_key:
+                query["limit"] = 10
+
+        threads, changes = [], [True, True, False, True, True, True, True, True]
+        with self.assertLogs("onceflight"):
+            refreshes = [refresh_of(page, changes_key) for page, changes_key in enumerate(changes)]
+        self.assertEqual([thread is threading.current_thread() for thread in refreshes], [False] * 6 + [True] * 2)
+
+    def test_task_that_the_function_starts_does_not_keep_its_arguments(self):
+        @dedupe(self.table(), key=lambda tenant: tenant.name)
+        async def connect(tenant):
+            return asyncio.create_task(asyncio.Event().wait())
+
+        async def main():
+            tenant = Tenant("a")
+            reference = weakref.ref(tenant)
+            task = await connect(tenant)
+            del tenant
+            gc.collect()
+            self.assertIsNone(reference())
+            task.cancel()
+
+        asyncio.run(main())
+
     def test_inner_refresh_ignores_the_arguments_of_the_outer_call(self):
         table, query = self.table(), Query("old", "new", "newer")
 
@@ -177,7 +220,7 @@ class Memory(InMemory, Cases, unittest.TestCase):
         def stream(messages):
             yield "answer to"
             assert proceed.wait(PATIENCE)
-            yield messages[-1]
+            yield messages.pop()
 
         messages = ["hello"]
         reader = stream(messages)
@@ -185,6 +228,31 @@ class Memory(InMemory, Cases, unittest.TestCase):
         messages.append("private")
         proceed.set()
         self.assertEqual([*reader, *stream(["hello"])], ["hello", "answer to", "hello"])
+        self.assertEqual(messages, ["hello", "private"])
+
+    def test_caller_sees_the_effects_of_a_cached_generator_on_its_arguments(self):
+        def stream(tenant, messages, *, report):
+            yield "hi"
+            tenant.log.append("billed")
+            messages.append("hi")
+            report["usage"]["tokens"] = 1
+            del report["pending"]
+
+        async def stream_async(tenant, messages, *, report):
+            for item in stream(tenant, messages, report=report):
+                yield item
+
+        async def collect(items):
+            return [item async for item in items]
+
+        for function, read in ((stream, list), (stream_async, lambda items: asyncio.run(collect(items)))):
+            tenant, question, usage = Tenant("a"), {"text": "hello"}, {}
+            messages, report = [question], {"usage": usage, "pending": True}
+            self.assertEqual(read(dedupe(self.table(), ttl=LONG)(function)(tenant, messages, report=report)), ["hi"])
+            self.assertEqual((tenant.log, messages, usage), (["billed"], [question, "hi"], {"tokens": 1}))
+            self.assertEqual(list(report), ["usage"])
+            self.assertIs(messages[0], question)
+            self.assertIs(report["usage"], usage)
 
 
 class Store(Sqlite, Cases, unittest.TestCase):

@@ -142,6 +142,7 @@ class Names:
 
     arguments: Optional[ArgumentKey] = None
     fingerprint: Optional[Callable[..., object]] = None
+    discarded_refreshes = 0  # in a row: see _dedupe/call.py
 
     def __init__(self, fn: Callable[..., Any], key: Callable[..., object], scope: str) -> None:
         self.title: str = getattr(fn, "__qualname__", scope or repr(fn))

@@ -8,15 +8,20 @@ have been reordered.
 from __future__ import annotations
 
 import inspect
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
+from enum import Enum
 from inspect import Parameter
 from typing import Any, Callable
+from uuid import UUID
 
-from .._values.names import DEFAULT_KEY, REFERENCE, encode_argument
+from .._values.names import DEFAULT_KEY, REFERENCE, encode_argument, has_value
 from .owners import number_of, receiver_name
 
 DEFAULT = b"\xffdefault"
 """Stands for a default value that has no encoding, such as a sentinel."""
 
+_IMMUTABLE = (type(None), bool, int, float, str, bytes, date, datetime, timedelta, timezone, Decimal, UUID)
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 
 
@@ -36,7 +41,7 @@ class ArgumentKey:
         self._signature = inspect.Signature(parameters)
         self._names = tuple(each.name for each in parameters)
         self._defaults = {each.name: each.default for each in parameters if each.default is not Parameter.empty}
-        self.has_mutable_default = not all(map(_is_hashable, self._defaults.values()))
+        self.has_mutable_default = not all(map(_is_constant, self._defaults.values()))
         """Whether two calls with the same arguments may have different keys."""
         self._positional = sum(each.kind in _POSITIONAL for each in parameters)
         self._is_variadic = any(each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in parameters)
@@ -113,12 +118,12 @@ class ArgumentKey:
         return DEFAULT if is_default and REFERENCE in encoded else encoded
 
 
-def _is_hashable(value: object) -> bool:
-    try:
-        hash(value)
-    except Exception:
-        return False
-    return True
+def _is_constant(default: Any) -> bool:
+    """Returns whether a default value always has the same encoding. Being hashable does not prove that."""
+    kind = type(default)
+    if kind in (tuple, frozenset):
+        return all(map(_is_constant, default))
+    return kind in _IMMUTABLE or isinstance(default, Enum) or not has_value(kind)
 
 
 def _template(names: tuple[str, ...]) -> bytes:

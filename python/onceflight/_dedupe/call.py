@@ -3,10 +3,13 @@
 A caller that has received a stale result may modify its arguments while the background refresh still reads them. With
 the default key, the refresh therefore gets deep copies. With ``key=``, the arguments may be objects that must not be
 copied, such as a connection pool, so the key is computed again, and the result is discarded if the key has changed.
+If that keeps happening, for example because the key reads a thread-local value, the function refreshes in the
+foreground from then on.
 """
 
 from __future__ import annotations
 
+import weakref
 from contextlib import suppress
 from copy import deepcopy
 from functools import partial
@@ -14,9 +17,14 @@ from typing import TYPE_CHECKING, Any, Callable
 
 from .._table.background import current_call
 from .._values.names import to_name
+from .container_copies import ContainerCopies
 
 if TYPE_CHECKING:
     from ..dedupe import Names
+    from .arguments import ArgumentKey
+
+MAX_DISCARDED = 3
+"""After this many discarded refreshes in a row, a function's key is assumed to change during every one."""
 
 
 class Call(partial):  # type: ignore[type-arg]
@@ -45,7 +53,7 @@ class Call(partial):  # type: ignore[type-arg]
         return self._fn(*self._args, **self._kwargs)
 
     def __enter__(self) -> Call:
-        self._token = current_call.set(self)
+        self._token = current_call.set(weakref.ref(self))
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -55,18 +63,23 @@ class Call(partial):  # type: ignore[type-arg]
     def prepare_for_background(self) -> bool:
         """Returns False if the function must run before its caller continues."""
         if self._names.arguments is not None:
-            return self.copy_arguments()
+            return self._copy_deeply(self._names.arguments)
+        if self._names.discarded_refreshes >= MAX_DISCARDED:
+            return False
         try:
             self._fingerprint = self._current_fingerprint()
         except Exception:
             return False
         return True
 
-    def copy_arguments(self) -> bool:
-        """Replaces the arguments of a call that has the default key with deep copies, and returns whether it did."""
-        arguments = self._names.arguments
-        if arguments is None:
-            return False
+    def copy_containers(self, copies: ContainerCopies) -> None:
+        """Replaces the lists and dicts among the arguments of a call that has the default key."""
+        if self._names.arguments is not None:
+            self._args = tuple(map(copies.copy, self._args))
+            self._kwargs = {name: copies.copy(value) for name, value in self._kwargs.items()}
+
+    def _copy_deeply(self, arguments: ArgumentKey) -> bool:
+        """Replaces the arguments with deep copies, and returns whether it did."""
         uncopied = {id(value): value for value in arguments.compared_by_identity(self._args, self._kwargs)}
         try:
             args, kwargs = deepcopy((self._args, self._kwargs), uncopied)
@@ -86,9 +99,14 @@ class Call(partial):  # type: ignore[type-arg]
             return False
         try:
             name = self._names.of(self._args, self._kwargs)
-            return name != self._name or self._current_fingerprint() != self._fingerprint
+            has_changed = name != self._name or self._current_fingerprint() != self._fingerprint
         except Exception:  # The caller may have removed the item that `key` reads.
-            return True
+            has_changed = True
+        if has_changed:
+            self._names.discarded_refreshes += 1
+        elif self.has_started:
+            self._names.discarded_refreshes = 0
+        return has_changed
 
     def _current_fingerprint(self) -> bytes | None:
         fingerprint = self._names.fingerprint

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import copy
+import weakref
 from contextvars import ContextVar, copy_context
 from functools import partial
 from math import inf
@@ -25,6 +26,7 @@ from .._table.background import current_call
 from .._table.to_thread import to_thread
 from .._values.sizes import ATOMS, size_of
 from ..errors import CalleeFailed, Cancelled, Stale, Timeout, WouldDeadlock
+from .container_copies import ContainerCopies
 
 if TYPE_CHECKING:
     from ..table import Table
@@ -215,7 +217,7 @@ class Producer:
     def _begin(self, runner: object) -> None:
         self.runner = runner
         _producing.set((*_producing.get(), self._stream))
-        current_call.set(self._fn)
+        current_call.set(weakref.ref(self._fn))
 
     def _reraise_unless_unfinished(self, error: Exception) -> None:
         if isinstance(error, CalleeFailed) and (self._has_run or error.kind != f"{Unfinished.__module__}.Unfinished"):
@@ -233,18 +235,19 @@ class Producer:
             self._stream.expires_at = monotonic() + self._stream.lease
         return self._fn()
 
-    def _open_in_background(self) -> Any:
+    def _open_in_background(self, copies: ContainerCopies) -> Any:
         """The caller may change its arguments between two items, and the rest of the items must not depend on that if
         they will be cached.
         """
         if self._table._keeps(self._options["ttl"]):
-            self._fn.copy_arguments()
+            self._fn.copy_containers(copies)
         return self._open_source()
 
     def _work(self) -> List[Any]:
         if get_ident() != self.runner:
             return list(self._fn())
-        source = self._open_in_background()
+        copies = ContainerCopies()
+        source = self._open_in_background(copies)
         try:
             while self._stream.wait_for_demand():
                 if (item := next(source, END)) is END:
@@ -254,12 +257,14 @@ class Producer:
             raise Unfinished
         finally:
             source.close()
+            copies.write_back()
 
     async def _work_async(self) -> List[Any]:
         task, loop = asyncio.current_task(), asyncio.get_running_loop()
         if task is None or task is not self.runner:
             return [item async for item in self._fn()]
-        source, is_reading = self._open_in_background(), True
+        copies = ContainerCopies()
+        source, is_reading = self._open_in_background(copies), True
 
         def interrupt() -> None:
             if is_reading:
@@ -278,6 +283,7 @@ class Producer:
         finally:
             is_reading = False
             await source.aclose()
+            copies.write_back()
         raise Unfinished
 
     def _add(self, item: Any) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
+import weakref
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from typing import TYPE_CHECKING, Any, Callable, Coroutine
@@ -25,9 +26,10 @@ logger = logging.getLogger("onceflight")
 _slots = threading.Semaphore(LIMIT)
 _tasks: dict[asyncio.Task[Any], tuple[Renew, Coroutine[Any, Any, object]]] = {}
 
-current_call: ContextVar[Call | None] = ContextVar("onceflight_current_call", default=None)
+current_call: ContextVar[weakref.ref[Call] | None] = ContextVar("onceflight_current_call", default=None)
 """The call of a decorated function that is being passed to ``run``. It is not an attribute of the work function,
-because a subclass's ``run`` may wrap that function.
+because a subclass's ``run`` may wrap that function. The reference is weak, because every task that the function starts
+inherits this variable, and would keep the arguments alive.
 """
 
 
@@ -39,7 +41,8 @@ class Refresh:
     """The state of one refresh, which its steps share with their driver."""
 
     def __init__(self, prefers_background: bool) -> None:
-        call = current_call.get()
+        reference = current_call.get()
+        call = None if reference is None else reference()
         # A call that has started is an outer one, whose function has called `run` itself.
         if call is None or call.has_started or not prefers_background:
             call = None
