@@ -58,7 +58,8 @@ impl IdempotencyTable {
     }
 
     /// Like [`run_async`](Self::run_async), for work that can fail. The callers that wait in this
-    /// process share the work's error, which need not be `Clone`.
+    /// process share the work's error, which need not be `Clone`. A failed refresh has the same
+    /// result as in [`try_run`](Self::try_run).
     ///
     /// After an error, the key is abandoned, and the error's text becomes the key's
     /// [`last_failure`](Self::last_failure). A caller that arrives later, or that waits in another

@@ -198,6 +198,19 @@ fn later_caller_polls_the_refresh_of_an_idle_runtime() {
     assert!(outcome.value == response(2) || outcome.role == Role::Led, "{outcome:?}");
 }
 
+/// A call over an in-memory store doesn't yield by itself, so it gives the runtime no turn.
+#[cfg(feature = "tokio")]
+#[test]
+fn refresh_progresses_on_a_runtime_that_only_block_on_drives() {
+    let builder = always_stale(onceflight::IdempotencyTable::builder());
+    let table = builder.over(Arc::new(MemoryStore::new())).unwrap();
+    table.run("k", || response(1)).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let refresh = || async { tokio::spawn(async { response(2) }).await.unwrap() };
+    let call = || runtime.block_on(table.run_async("k", refresh())).unwrap().value;
+    assert!((0..100).any(|_| call() == response(2)));
+}
+
 #[test]
 fn error_of_a_refresh_does_not_replace_the_stale_response_of_other_callers() {
     let (one, _) = with_stale_keys(1);

@@ -275,6 +275,8 @@ mutate early-refresh-fails-its-caller idempotency refresh::failed_early_refresh_
     's/self\.staleness\.hides_failure\(\)/$& \&\& false/'
 mutate expired-response-hides-a-failure idempotency refresh::failed_early_refresh_returns_its_error_if_the_response_is_no_longer_valid \
     src/idempotency/stale.rs 's/!clock::passed\(outdated\.expires_at\)/$& || true/'
+mutate refresh-waits-for-its-runtime idempotency refresh::refresh_progresses_on_a_runtime_that_only_block_on_drives \
+    src/asynchronous/run.rs 's/share\.work\(\)\.assist\(\)\.await;/if false { $& }/'
 mutate own-ttl-is-always-stale idempotency refresh::response_with_a_short_ttl_of_its_own_is_refreshed_after_half_of_it \
     src/idempotency/stale.rs 's/match lead\.own_ttl/match lead.own_ttl.filter(|_| false)/'
 mutate model-stale-for-nobody model in_memory_table_conforms src/table/flight.rs \
