@@ -183,20 +183,12 @@ class Tasks(Case, unittest.TestCase):
 
 
 class Stale(Case):
-    def renewing_client(self, **options):
-        """Returns a client that renews a response once it is a millisecond old."""
-        return self.client(ttl=LONG, renew_before=LONG - 0.001, **options)
-
-    def let_renewal_become_due(self):
-        time.sleep(0.02)  # A longer delay changes nothing.
-
     def test_reads_get_the_old_response_during_a_renewal_and_after_its_failure(self):
         ended = threading.Semaphore(0)
-        client = self.renewing_client(on_event=lambda it: it.kind == "led" and ended.release())
+        client = self.client(ttl=LONG, renew_before=LONG, on_event=lambda it: it.kind == "led" and ended.release())
         self.server.respond(200, b"old")
         client.send("GET", self.server.url)
         ended.acquire()
-        self.let_renewal_become_due()
         with self.assertLogs("onceflight") as log:
             for count, status in ((2, 503), (3, 200)):
                 self.assertEqual([client.send("GET", self.server.url).content for _ in range(3)], [b"old"] * 3)
@@ -206,16 +198,13 @@ class Stale(Case):
             until(lambda: log.output)
         self.assertIn("status 503", log.output[0])
         self.server.respond(200, b"newer")
-        self.let_renewal_become_due()
         self.assertEqual(client.send("GET", self.server.url).content, b"new")
         self.assertTrue(ended.acquire(timeout=PATIENCE))
 
     def test_a_write_is_never_renewed(self):
-        client = self.renewing_client()
+        client = self.client(ttl=LONG, renew_before=LONG)
         self.server.respond(201, b"paid")
-        for _ in range(2):
-            self.assertEqual(client.send("POST", self.server.url).content, b"paid")
-            self.let_renewal_become_due()
+        self.assertEqual([client.send("POST", self.server.url).content for _ in range(2)], [b"paid"] * 2)
         self.assertEqual(self.stats_of(client).leads, 1)
 
     def stats_of(self, client):

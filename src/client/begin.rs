@@ -79,7 +79,8 @@ impl Call {
             || limit.map_or(Duration::MAX, |limit| limit.saturating_sub(start.elapsed()));
         let mut has_private_key = false;
         loop {
-            let mut request = self.client.table.request(&self.key).same_thread();
+            let mut request =
+                self.client.table.request(&self.key).ttl(self.options.ttl).same_thread();
             if !(self.stale_for.is_zero() && self.renew_before.is_zero()) {
                 request = request.stale_for(self.stale_for).renew_before(self.renew_before);
             }

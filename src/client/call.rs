@@ -134,10 +134,10 @@ impl Call {
             let removed = client.table.forget_matching(&key, is_this) == Ok(true);
             let Some(body) = body.filter(|_| removed) else { return };
             let request =
-                client.table.request(&key).stale_for(stale_for).renew_before(renew_before);
+                client.table.request(&key).ttl(ttl).stale_for(stale_for).renew_before(renew_before);
             if let Ok(Begin::Lead(lead)) = request.timeout(Duration::ZERO).begin() {
                 let entry = TableEntry { generation, reader: reader.clone(), outcome: whole(body) };
-                let _ = lead.complete_for(Arc::new(entry), ttl);
+                let _ = lead.complete(Arc::new(entry));
             }
         };
         let options = StreamOptions {

@@ -25,7 +25,13 @@ impl Exchange {
         let kind = if outcome.is_failure() { EventKind::Failed } else { EventKind::Led };
         let entry = call.entry(outcome);
         let waiters = lead.followers();
-        let _ = lead.complete_for(entry.clone(), ttl);
+        // The configured TTL is already part of the table request. Passing it here would make it the
+        // response's own TTL, which the table doesn't refresh before half of it has passed.
+        let _ = if ttl == call.options.ttl {
+            lead.complete(entry.clone())
+        } else {
+            lead.complete_for(entry.clone(), ttl)
+        };
         call.emit(kind, waiters);
         entry
     }

@@ -2,21 +2,13 @@
 
 use super::*;
 
-/// The age at which a response is renewed. A test may wait for any longer time.
-const RENEWAL_AGE: Duration = Duration::from_millis(1);
-
-fn renewing_soon(builder: Builder) -> Builder {
-    builder.ttl(LONG).renew_before(LONG.saturating_sub(RENEWAL_AGE))
-}
-
 #[test]
 fn stale_response_is_served_during_and_after_failed_renewal() {
     let server = Server::start();
-    let (agent, ..) = agent(renewing_soon);
+    let (agent, ..) = agent(|it| it.ttl(LONG).renew_before(LONG));
     let get = || text(agent.get(server.url("/sales")).call()).1;
     server.enqueue(http_response(200, "", b"old"));
     assert_eq!(get(), "old");
-    thread::sleep(20 * RENEWAL_AGE);
     for (count, status, received) in [(2, 503, "old"), (3, 200, "new")] {
         thread::scope(|scope| {
             let renews = scope.spawn(get);
@@ -32,11 +24,10 @@ fn stale_response_is_served_during_and_after_failed_renewal() {
 #[test]
 fn writes_are_never_renewed() {
     let server = Server::start();
-    let (agent, ..) = agent(renewing_soon);
+    let (agent, ..) = agent(|it| it.ttl(LONG).renew_before(LONG));
     server.enqueue(http_response(201, "", b"paid"));
     server.enqueue(http_response(201, "", b"paid twice"));
     for _ in 0..2 {
         assert_eq!(text(agent.post(server.url("/pay")).send("100")).1, "paid");
-        thread::sleep(20 * RENEWAL_AGE);
     }
 }

@@ -57,7 +57,7 @@ from . import policy
 from .detached import send_detached, send_detached_async
 from .fanout import Source, subscribe
 from .responses import LiveResponse, Received, ResponseData
-from .shared import FAILED, STREAMED, SharedRequest
+from .shared import FAILED, STREAMED, SharedRequest, complete
 from .visitors import this_visit
 
 if TYPE_CHECKING:
@@ -283,7 +283,8 @@ class SharedAttempt(Attempt):
         """Builds the table request. A write never accepts a stale response, because the refresh would repeat the write
         in the background.
         """
-        options, request = self.call.options, self.coalesce.table._make_request(self.key, timeout, None, None, None)
+        options = self.call.options
+        request = self.coalesce.table._make_request(self.key, timeout, options.ttl, None, None)
         return request if self.writes else FRESH.changed(options.stale_for, options.renew_before, False).put(request)
 
     async def _lead(self, lead: Lead, reader: streams.Reader) -> Received:
@@ -366,7 +367,7 @@ class SharedAttempt(Attempt):
         """Caches a completed stream like any other response."""
         ttl = head.cache_ttl(self.call)
         if ttl and isinstance(begun := self.coalesce.table.begin(self.key, _request=self._request(0)), Lead):
-            begun.complete_for(ttl, head.pack(self.generation, body), status=head.status)
+            complete(begun, self.call, ttl, head.pack(self.generation, body), head.status)
 
 
 def _current_owner() -> object:

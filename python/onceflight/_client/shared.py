@@ -34,6 +34,18 @@ FAILED = -1  # The pseudo-status of an error. Its data is the error's name, its 
 STREAMED = -2  # The pseudo-status of a stream that the callers have already joined.
 
 
+def complete(lead: Lead, call: Call, ttl: float, data: bytes, status: int) -> None:
+    """Shares a response, and caches it for ``ttl``.
+
+    The configured TTL is already part of the table request. Passing it again would make it the response's own TTL,
+    which the table doesn't refresh before half of it has passed.
+    """
+    if ttl == call.options.ttl:
+        lead.complete(data, status)
+    else:
+        lead.complete_for(ttl, data, status)
+
+
 class SharedRequest:
     # While a separate thread or task reads the response (see `detached` and `read_ahead`), the first caller only waits.
     # It can stop waiting in these ways:
@@ -145,7 +157,7 @@ class SharedRequest:
         # A reader that knows the length may close the response without reading to its end.
         if head is not None and (is_whole or (error is None and head.length == self._length)):
             ttl, data = head.cache_ttl(call), head.pack(self._generation, self._body)
-            self._settle("led", lambda: lead.complete_for(ttl, data, status=head.status))
+            self._settle("led", lambda: complete(lead, call, ttl, data, head.status))
         elif self._follower_may_resend(error):
             self._settle("failed", lead.cancel)  # A follower may have a longer timeout.
         else:
