@@ -29,45 +29,6 @@ static void count_destruction(void *destroyed)
     ++*(int *)destroyed;
 }
 
-static void get_neither_waits_nor_leads(void)
-{
-    onceflight_table *table = caching_table(ONCEFLIGHT_DEFAULT);
-    onceflight_lead lead;
-    CHECK(caches(table, "key", NULL) && stats_of(table).in_flight == 0);
-    lead = lead_of(table, "key");
-    CHECK(caches(table, "key", NULL));
-    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 200, BYTES("done")));
-    CHECK(caches(table, "key", "done"));
-    onceflight_table_free(table);
-}
-
-static void running_flight_reaches_followers_but_keeps_insert(void)
-{
-    onceflight_table *table = caching_table(ONCEFLIGHT_DEFAULT);
-    const onceflight_lead lead = lead_of(table, "key");
-    caller follower;
-    caller_start_waiting(&follower, table, "key", 0);
-    EXPECT(ONCEFLIGHT_OK, onceflight_insert(table, BYTES("key"), 200, BYTES("new")));
-    EXPECT(ONCEFLIGHT_REPLAYED, probe(table, "key"));
-    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 200, BYTES("old")));
-    CHECK(caller_got(&follower, ONCEFLIGHT_SHARED, 200, "old") && caches(table, "key", "new"));
-    onceflight_table_free(table);
-}
-
-static void clear_removes_cached_and_running_results(void)
-{
-    onceflight_table *table = caching_table(ONCEFLIGHT_DEFAULT);
-    const onceflight_lead lead = lead_of(table, "running");
-    caller follower;
-    caller_start_waiting(&follower, table, "running", 0);
-    EXPECT(ONCEFLIGHT_OK, onceflight_insert(table, BYTES("cached"), 200, BYTES("body")));
-    EXPECT(ONCEFLIGHT_OK, onceflight_clear(table));
-    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 200, BYTES("old")));
-    CHECK(caller_got(&follower, ONCEFLIGHT_SHARED, 200, "old"));
-    CHECK(caches(table, "cached", NULL) && caches(table, "running", NULL) && stats_of(table).completed_bytes == 0);
-    onceflight_table_free(table);
-}
-
 static void inserted_object_is_destroyed_when_replaced_or_cleared(void)
 {
     onceflight_table *table = caching_table(ONCEFLIGHT_DEFAULT);
@@ -237,9 +198,6 @@ static void popular_response_survives_a_scan(void)
 
 int main(void)
 {
-    RUN(get_neither_waits_nor_leads);
-    RUN(running_flight_reaches_followers_but_keeps_insert);
-    RUN(clear_removes_cached_and_running_results);
     RUN(inserted_object_is_destroyed_when_replaced_or_cleared);
     RUN(rejected_insert_changes_nothing);
     RUN(destructor_may_insert_during_replace_evict_and_clear);

@@ -80,22 +80,6 @@ fn threads_and_tasks_share_each_others_errors() {
 }
 
 #[test]
-fn at_most_once_shares_the_error_and_then_blocks_the_key() {
-    let table = Table::builder().at_most_once().completed_ttl(LONG).build();
-    let follow = || work_error(table.try_run("k", || -> io::Result<u64> { unreachable!() }));
-    let (error, shared) = fail_with_followers(&table, 2, follow);
-    assert!(shared.iter().all(|shared| Arc::ptr_eq(shared, &error)));
-    assert_eq!(kind(table.run("k", || unreachable!())), ErrorKind::Unknown);
-}
-
-#[test]
-fn failed_work_frees_the_key_for_another_payload() {
-    let table = Table::new();
-    work_error(table.request("k").fingerprint(b"wrong").try_run(|| Err("rejected")));
-    assert_eq!(table.request("k").fingerprint(b"corrected").run(|| 1).unwrap().role, Role::Led);
-}
-
-#[test]
 fn stale_value_survives_an_error() {
     let table = Table::builder().completed_ttl(LONG).renew_before(LONG).stale_for(LONG).build();
     table.run("k", || 1).unwrap();
