@@ -321,31 +321,13 @@ GIT = """
     CARGO_TARGET_DIR=$TARGET/git cargo install --debug --git "file://$PWD" --features cli --root $SCRATCH
     $SCRATCH/bin/onceflight --version"""
 
-
-def platform(name: str, triple: str, command: str) -> Step:
-    """Returns a step that is skipped unless `rustup target add` has installed the target."""
-    need = f"rustup target list --installed | grep -x {triple}"
-    return Step(name, f"export CARGO_BUILD_TARGET={triple}\n{command}", need=need)
-
-
-CHECK = "cargo check --locked --package onceflight --lib"
-ARM64 = "aarch64-unknown-linux-gnu"
-C_ARM64 = f"""
-    export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
-    cargo build --locked --package onceflight-c
-    ffi-tests/run.sh $TARGET/{ARM64}/debug arm64"""
-MUSL = f"CC_x86_64_unknown_linux_musl=musl-gcc {CHECK} --bins --all-features"
-PLATFORMS = (
-    # Features that compile C are omitted, because they need Apple's SDK.
-    platform(
-        "check-macos", "aarch64-apple-darwin", f"{CHECK} --features capi,postgres,mysql,redis,memcached,http,ureq"
-    ),
-    # The C ABI is omitted, because it uses file descriptors.
-    platform("check-windows", "x86_64-pc-windows-gnu", f"{CHECK} --features postgres,mysql,redis,memcached,tower,ureq"),
-    platform("check-musl", "x86_64-unknown-linux-musl", MUSL),
-    platform("check-arm64", ARM64, f"{CHECK} --bins --all-features"),
-    platform("c-arm64", ARM64, C_ARM64),
-)
+PLATFORMS: Sequence[Stage] = [
+    [[Step("toolchains", "scripts/platforms/toolchains.sh")]],
+    [
+        [Step("windows", "scripts/platforms/windows.sh")],
+        [Step(name, f"scripts/platforms/{name}.sh") for name in ("musl", "arm64", "macos")],
+    ],
+]
 
 FEATURES = "capi capi-core header store sqlite postgres mysql redis memcached tls http ureq rayon".split()
 
@@ -398,7 +380,6 @@ NIGHTLY: Sequence[Stage] = [
     [
         [
             asan("--locked --package onceflight --features capi --lib --tests"),
-            *PLATFORMS,
             OLDEST_RUST,
             TOKIO_LTS,
             *(fuzz(target, 60) for target in PARSERS),
@@ -412,6 +393,7 @@ SUITES: Mapping[str, Sequence[Stage]] = {
     "sanitize": SANITIZE,
     "verify": VERIFY,
     "nightly": NIGHTLY,
+    "platforms": PLATFORMS,
     # The mutation tests start their own servers, because their keys overlap with those of the randomized tests.
     "soak": [[[Step("mutations", f"BASE= env -u ONCEFLIGHT_TEST_SERVERS {MUTATIONS}")], soak()]],
 }
