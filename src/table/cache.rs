@@ -8,14 +8,13 @@ use std::hash::{BuildHasher, Hash};
 use std::mem::take;
 
 use super::begin::Query;
-use super::cached::{self, CachedEntry, Details, Freshness, expiry};
+use super::cached::{self, CachedEntry, Details, Freshness};
 use super::entry::{Entry, LeadOptions, StoredKey, StoredResponse};
 use super::flight::{Age, FlightEvent};
 use super::shards::{SHARDS, Shard, folded};
 use super::shared::SharedValue;
 use super::table::{Deferred, MemoryTable};
 use super::values::TypedKey;
-use super::window::Admission;
 use super::{DedupTable, Key, Value};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock;
@@ -211,12 +210,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             // Both lookups precede every change, because the key's `Eq` may panic.
             let old = shard.find_cached(hash, query).map(|(position, _)| position);
             let flight = shard.find_flight(hash, query);
-            let admission = self.admit(&mut shard.cached, hash, old, weight, reservation.as_mut());
-            if matches!(admission, Admission::Full) {
+            let admission = self.admit(&shard.cached, hash, old, weight, reservation.as_mut());
+            let Some(admission) = admission else {
                 drop((shard, local));
                 reservation = Some(self.evict_for(weight));
                 continue;
-            }
+            };
             let mut deferred = Deferred::default();
             if let Some(slot) = flight {
                 self.apply(
@@ -229,22 +228,20 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 );
             }
             let id = shard.entries.next_id(hash);
-            let (ttl, freshness) = Freshness::new(options.staleness, options.ttl, id);
+            let now = clock::now();
+            let (expires, freshness) = Freshness::new(options.staleness, now, options.ttl, id);
             let details = Details {
                 response: Some(response),
                 weight: user_weight,
                 fingerprint: fingerprint.map(Box::from),
                 freshness,
             };
-            let expires = expiry(ttl);
             let cached = CachedEntry::new(key, hash, expires, details);
-            self.window.insert(&mut shard.cached, cached, &admission);
+            let displaced = self.window.insert(&mut shard.cached, cached, admission);
             drop((shard, local));
-            if self.window.needs_earlier_sweep(expires) {
-                self.schedule_sweep(expires);
-            }
+            self.schedule_sweep_for(expires);
             self.finish(deferred);
-            self.discard(admission);
+            self.count_eviction(admission, displaced.as_ref(), now);
             return Ok(());
         }
     }

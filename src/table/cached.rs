@@ -35,12 +35,6 @@ pub(super) struct Details<R> {
     pub freshness: Option<Freshness>,
 }
 
-impl<R> Default for Details<R> {
-    fn default() -> Self {
-        Self { response: None, weight: 0, fingerprint: None, freshness: None }
-    }
-}
-
 /// The state of a response that becomes stale before it expires. See `stale.rs`.
 #[derive(Clone, Copy)]
 pub(super) struct Freshness {
@@ -54,17 +48,22 @@ pub(super) struct Freshness {
 }
 
 impl Freshness {
-    /// Returns how long a result with this TTL is cached. If the result can become stale, also
-    /// returns its `Freshness`.
-    pub fn new(staleness: Staleness, ttl: Nanos, made_by: LeadId) -> (Nanos, Option<Self>) {
+    /// Returns the expiry of a result with this TTL that completes at `now`. If the result can
+    /// become stale, also returns its `Freshness`.
+    pub fn new(
+        staleness: Staleness,
+        now: Timestamp,
+        ttl: Nanos,
+        made_by: LeadId,
+    ) -> (Timestamp, Option<Self>) {
         let (fresh, lasts) = staleness.lifetime(ttl);
-        let freshness = || Self {
-            fresh_until: expiry(fresh),
-            valid_until: expiry(ttl),
+        let freshness = Self {
+            fresh_until: expiry(now, fresh),
+            valid_until: expiry(now, ttl),
             made_by,
             backoff: Backoff::default(),
         };
-        (lasts, staleness.is_set().then(freshness))
+        (expiry(now, lasts), staleness.is_set().then_some(freshness))
     }
 }
 
@@ -175,9 +174,10 @@ pub(super) fn weight(
     (key.weight() + response.map_or(0, StoredResponse::weight)).saturating_add(user_weight)
 }
 
-/// Returns the expiry of a response that completes now. The TTL is capped at a century.
-pub(super) fn expiry(ttl: Nanos) -> Timestamp {
-    clock::after(ttl.min(CENTURY))
+/// Returns the expiry of a response that completes at `now`. The TTL is capped at a century.
+#[inline(always)]
+pub(super) fn expiry(now: Timestamp, ttl: Nanos) -> Timestamp {
+    now + ttl.min(CENTURY)
 }
 
 /// Returns whether an expiry is still ahead. The maximum TTL of a century needs no reading of the

@@ -4,18 +4,17 @@ use std::mem::take;
 
 use super::cached::{self, CachedEntry, Details, Freshness, expiry};
 use super::deadlock;
-use super::entries::Slot;
-use super::entry::{StoredKey, StoredResponse};
+use super::entries::{Entries, Slot};
+use super::entry::{Entry, StoredKey, StoredResponse};
 use super::flight::{FlightEvent, LeadId};
 use super::maintenance::Reservation;
-use super::per_thread::LocalGuard;
+use super::per_thread::{LocalGuard, ThreadState};
 use super::shards::{Guard, Shard};
 use super::stale::log_failed_renewal;
 use super::table::{Deferred, MemoryTable};
 use super::waiters::FollowerOutcome;
-use super::window::Admission;
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{NEVER, Nanos};
+use crate::platform::clock::{self, Nanos};
 
 /// The parameters of a completion.
 pub(crate) struct Completion<R> {
@@ -28,6 +27,8 @@ pub(crate) struct Completion<R> {
     /// The TTL, or `None` to use the request's TTL.
     pub ttl: Option<Nanos>,
 }
+
+type LockedFlight<'t, K, R> = (LocalGuard<'t, K, R>, Guard<'t, K, R>, Slot);
 
 impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// Completes a flight that has no followers and caches nothing. On this fast path, the response
@@ -57,22 +58,79 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 
     /// Shares a response with the followers and caches it for its TTL. Returns the number of
     /// followers.
+    #[inline(always)]
     pub fn complete(
         &self,
         lead: LeadId,
         completion: Completion<R>,
     ) -> Result<usize, (Error, Option<R>)> {
-        let Completion { response, weight: user_weight, keep, ttl: own_ttl } = completion;
         if let Err(error) = self.check_fork() {
-            return Err((error, response));
+            return Err((error, completion.response));
         }
-        let mut reservation = None;
+        let local = self.threads.local();
+        let (mut shard, slot) = match self.require_lead(&local, lead) {
+            Ok(found) => found,
+            Err(error) => return Err((error, completion.response)),
+        };
+        let Shard { cached: slab, entries } = &mut *shard;
+        let entry = entries.at(slot);
+        let ttl = completion.ttl.unwrap_or(self.defaults.ttl);
+        let weight = cached::weight(&entry.key, completion.response.as_ref(), completion.weight);
+        let is_plain = entry.extras.is_none()
+            && !self.defaults.staleness.is_set()
+            && weight <= self.config.max_weight
+            && completion.keep
+            && ttl != 0
+            && self.can_cache(entry, weight);
+        if !is_plain {
+            return self.complete_any(lead, completion, Some((local, shard, slot)), None);
+        }
+        let Some(admission) = self.window.admit(slab, entry.hash, None, weight) else {
+            drop((shard, local));
+            return self.complete_any(lead, completion, None, Some(self.evict_for(weight)));
+        };
+
+        // The flight has default options and no followers, so its response only has to be cached.
+        let mut entry = entries.remove(slot);
+        let Completion { response, weight, .. } = completion;
+        let details = Details { response, weight, fingerprint: None, freshness: None };
+        let now = clock::now();
+        let expires = expiry(now, ttl);
+        let cached = CachedEntry::new(take(&mut entry.key), entry.hash, expires, details);
+        let displaced = self.window.insert(slab, cached, admission);
+        drop(shard);
+        self.threads.release_permit(&local);
+        deadlock::lead_settled(entry.thread);
+        local.keep_spare(entry);
+        drop(local);
+        self.schedule_sweep_for(expires);
+        self.count_eviction(admission, displaced.as_ref(), now);
+        Ok(0)
+    }
+
+    /// Returns whether the table can cache a response of this weight for a flight.
+    #[inline(always)]
+    fn can_cache(&self, entry: &Entry<K, R>, weight: usize) -> bool {
+        entry.is_visible() && self.window.admits(weight) && !self.is_closed()
+    }
+
+    /// The general path of `complete`. The caller may already have locked the flight, or have
+    /// evicted for its response.
+    #[inline(never)]
+    fn complete_any<'t>(
+        &'t self,
+        lead: LeadId,
+        completion: Completion<R>,
+        mut locked: Option<LockedFlight<'t, K, R>>,
+        mut reservation: Option<Reservation<'t, K, R>>,
+    ) -> Result<usize, (Error, Option<R>)> {
+        let Completion { response, weight: user_weight, keep, ttl: own_ttl } = completion;
         loop {
-            let local = self.threads.local();
-            let (mut shard, slot) = match self.require_lead(&local, lead) {
-                Ok(found) => found,
-                Err(error) => return Err((error, response)),
-            };
+            let (local, mut shard, slot) =
+                match locked.take().map_or_else(|| self.lock_flight(lead), Ok) {
+                    Ok(locked) => locked,
+                    Err(error) => return Err((error, response)),
+                };
             let Shard { cached: slab, entries } = &mut *shard;
             let entry = entries.at(slot);
             let weight = cached::weight(&entry.key, response.as_ref(), user_weight);
@@ -82,7 +140,10 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 return Err((Error::new(ErrorKind::TooLarge, detail), response));
             }
             let options = entry.options(&self.defaults);
-            let ttl = own_ttl.unwrap_or(options.ttl);
+            let (ttl, staleness) = match own_ttl {
+                Some(ttl) => (ttl, options.staleness.for_own_ttl(ttl)),
+                None => (options.ttl, options.staleness),
+            };
             let fingerprint = entry.fingerprint().map_or(0, <[u8]>::len);
             let mut weight = weight.saturating_add(fingerprint);
             // With `at_most_once`, a result that is too large for the cache is replaced by a
@@ -95,14 +156,13 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             let is_cacheable = keep && ttl != 0;
             // A refresh without a response leaves the stale result in place.
             let keeps = is_cacheable
-                && entry.is_visible()
-                && self.window.admits(weight)
-                && !self.is_closed()
+                && self.can_cache(entry, weight)
                 && (response.is_some() || old.is_none());
-            let followers = entry.followers();
+            let (followers, thread) = (entry.followers(), entry.thread);
+            let mut deferred = Deferred::default();
             if !keeps {
                 if let Some(reservation) = &mut reservation {
-                    Reservation::settle(reservation, false);
+                    reservation.settle(false);
                 }
                 match old {
                     // The work has succeeded, and its result says that it must not be cached. A
@@ -113,84 +173,70 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                     Some(position) => slab.record_failed_refresh(position),
                     None => {}
                 }
-                self.end_with(local, shard, slot, Details::default(), response, None);
+                self.end_flight(&local, entries, slot, response.as_ref(), &mut deferred);
+                drop((shard, local));
+                deadlock::lead_settled(thread);
+                self.finish(deferred);
                 if old.is_some() {
                     log_failed_renewal();
                 }
                 return Ok(followers);
             }
-            let admission = self.admit(slab, entry.hash, old, weight, reservation.as_mut());
-            if matches!(admission, Admission::Full) {
+            let Some(admission) = self.admit(slab, entry.hash, old, weight, reservation.as_mut())
+            else {
                 drop((shard, local));
                 reservation = Some(self.evict_for(weight));
                 continue;
-            }
-            let (cached, uncached, weight) = if only_records {
+            };
+            self.end_flight(&local, entries, slot, response.as_ref(), &mut deferred);
+            let entry = deferred.removed.as_deref_mut().expect("a completion ends its flight");
+            let (response, uncached, weight) = if only_records {
                 (None, response, fingerprint)
             } else {
                 (response, None, user_weight.saturating_add(fingerprint))
             };
-            let (lifetime, freshness) = if self.has_stale() && cached.is_some() {
-                let staleness = options.staleness;
-                let staleness = own_ttl.map_or(staleness, |ttl| staleness.for_own_ttl(ttl));
-                Freshness::new(staleness, ttl, lead)
-            } else {
-                (ttl, None)
+            let now = clock::now();
+            let (expires, freshness) = match response {
+                Some(_) if staleness.is_set() => Freshness::new(staleness, now, ttl, lead),
+                _ => (expiry(now, ttl), None),
             };
-            let details = Details { response: cached, weight, fingerprint: None, freshness };
-            self.end_with(local, shard, slot, details, uncached, Some((lifetime, &admission)));
-            self.discard(admission);
+            let fingerprint = entry.extras.as_mut().and_then(|extras| extras.fingerprint.take());
+            let details = Details { response, weight, fingerprint, freshness };
+            let cached = CachedEntry::new(take(&mut entry.key), entry.hash, expires, details);
+            let displaced = self.window.insert(slab, cached, admission);
+            drop((shard, local));
+            deadlock::lead_settled(thread);
+            self.schedule_sweep_for(expires);
+            self.finish(deferred);
+            self.count_eviction(admission, displaced.as_ref(), now);
+            drop(uncached);
             return Ok(followers);
         }
     }
 
-    /// Ends a flight. The followers get `uncached` if it is set, and otherwise the response in
-    /// `details`. If `caching` is set, `details` is cached for that time, in that capacity.
+    fn lock_flight(&self, lead: LeadId) -> Result<LockedFlight<'_, K, R>, Error> {
+        let local = self.threads.local();
+        let (shard, slot) = self.require_lead(&local, lead)?;
+        Ok((local, shard, slot))
+    }
+
+    /// Gives the followers their outcome, and moves the flight's entry to `deferred`.
     #[inline(always)]
-    fn end_with(
+    fn end_flight(
         &self,
-        local: LocalGuard<'_, K, R>,
-        mut shard: Guard<'_, K, R>,
+        local: &ThreadState<K, R>,
+        entries: &mut Entries<K, R>,
         slot: Slot,
-        mut details: Details<R>,
-        uncached: Option<R>,
-        caching: Option<(Nanos, &Admission<K, R>)>,
+        response: Option<&R>,
+        deferred: &mut Deferred<K, R>,
     ) {
-        let mut deferred = Deferred::default();
-        let entry = shard.entries.at(slot);
-        let (hash, thread) = (entry.hash, entry.thread);
-        if entry.followers() == 0 {
+        if entries.at(slot).followers() == 0 {
             // Without followers, the state machine has nothing to decide.
-            deferred.removed = Some(shard.entries.remove(slot));
-            self.threads.release_permit(&local);
+            deferred.removed = Some(entries.remove(slot));
+            self.threads.release_permit(local);
         } else {
-            let outcome =
-                Some(FollowerOutcome::of(uncached.as_ref().or(details.response.as_ref())));
-            self.apply(
-                &local,
-                &mut shard.entries,
-                slot,
-                FlightEvent::Complete,
-                outcome,
-                &mut deferred,
-            );
+            let outcome = Some(FollowerOutcome::of(response));
+            self.apply(local, entries, slot, FlightEvent::Complete, outcome, deferred);
         }
-        let mut expires = NEVER;
-        if let Some((lifetime, admission)) = caching {
-            let entry = deferred.removed.as_deref_mut().expect("a completion ends its flight");
-            details.fingerprint =
-                entry.extras.as_mut().and_then(|extras| extras.fingerprint.take());
-            expires = expiry(lifetime);
-            let cached = CachedEntry::new(take(&mut entry.key), hash, expires, details);
-            self.window.insert(&mut shard.cached, cached, admission);
-        }
-        drop((shard, local));
-        deadlock::lead_settled(thread);
-        // The sweep is scheduled before any user destructor runs, because a destructor may panic.
-        if self.window.needs_earlier_sweep(expires) {
-            self.schedule_sweep(expires);
-        }
-        self.finish(deferred);
-        drop(uncached);
     }
 }

@@ -4,14 +4,17 @@
 //! The table evicts responses of low rank, but keeps them in no order, because an ordered structure
 //! would slow down every hit or insertion.
 //!
-//! Instead, the table periodically samples its responses to estimate a *threshold*, which is the
-//! rank below which an eighth of them fall. Any response within the threshold may be evicted. As in
-//! the CLOCK algorithm, each shard has a *hand*, the position at which the search for such a
-//! response resumes. The search starts in the shard that needs the capacity. That shard is already
-//! locked, so most evictions take no further lock.
+//! Instead, the table periodically samples its responses to estimate two *thresholds*: an eighth of
+//! the ranks are within the low threshold, and about a third are within the high one. A victim is
+//! then found in up to three steps:
 //!
-//! If several shards have no response within the threshold, or if the table is too small to have a
-//! threshold, the victim is the lowest of 16 sampled responses.
+//! 1. The shard that needs the capacity is searched. It is already locked, so most evictions take
+//!    no further lock. As in the CLOCK algorithm, each shard has a *hand*, the position at which
+//!    its search resumes. The search takes the first response within the low threshold, or else the
+//!    lowest of 16 if that is within the high one.
+//! 2. A few other shards are searched in the same way. This step moves capacity between shards.
+//! 3. The victim is the lowest of 16 responses that are sampled from several shards. A small table
+//!    has no thresholds, and takes only this step.
 
 use std::sync::atomic::{self, AtomicU16, Ordering};
 
@@ -22,17 +25,18 @@ use super::slab::Slab;
 use crate::platform::sync::{AtomicU64, AtomicUsize};
 
 /// The number of epochs in which a table evicts as many responses as it holds.
-const EPOCHS_PER_TURNOVER: usize = 32;
+const EPOCHS_PER_TURNOVER: usize = if cfg!(onceflight_shuttle) { 1 } else { 32 };
 
-/// The threshold is the rank at `THRESHOLD_INDEX` in a sorted sample of this size.
+/// The thresholds are the ranks at these two positions in a sorted sample of this size.
 const THRESHOLD_SAMPLE: usize = if cfg!(onceflight_shuttle) { 2 } else { 64 };
-const THRESHOLD_INDEX: usize = (THRESHOLD_SAMPLE - 1) / 8;
+const LOW_POSITION: usize = (THRESHOLD_SAMPLE - 1) / 8;
+const HIGH_POSITION: usize = (THRESHOLD_SAMPLE - 1) / 3;
 
-/// The number of responses from which a table has a threshold. A smaller table would have to
-/// estimate its threshold after every few evictions.
+/// The number of responses from which a table has thresholds. A smaller table would have to
+/// estimate them after every few evictions.
 const MIN_ENTRIES: usize = if cfg!(onceflight_shuttle) { 3 } else { 512 };
 
-/// The maximum number of evictions between two estimates of the threshold. It limits how long a
+/// The maximum number of evictions between two estimates of the thresholds. It limits how long a
 /// large table takes to notice that its workload has changed.
 const MAX_ESTIMATE_INTERVAL: usize = 1024;
 
@@ -40,7 +44,7 @@ const MAX_ESTIMATE_INTERVAL: usize = 1024;
 const NO_THRESHOLD: Rank = 0;
 
 /// The maximum number of responses that a search examines in one shard.
-const SEARCH_LEN: usize = 32;
+const SEARCH_LEN: usize = 16;
 
 /// The maximum number of shards that are searched before a victim is sampled.
 const SEARCHED_SHARDS: usize = 8;
@@ -52,19 +56,41 @@ type Rank = u64;
 
 /// The eviction policy of a table, and its state.
 ///
-/// The threshold, the hands and the epochs are hints: an outdated value only leads to a worse
-/// victim. They therefore use `std` atomics even in models.
+/// The thresholds, hands, epochs and counts are hints: an outdated value or a lost update only
+/// leads to a worse victim. They therefore use `std` atomics even in models.
 pub(super) struct Evictor {
     by_popularity: bool,
     epochs: Epochs,
-    threshold: atomic::AtomicU64,
+    low_threshold: atomic::AtomicU64,
+    high_threshold: atomic::AtomicU64,
+    /// The number of evictions until the thresholds are estimated again.
+    until_estimate: atomic::AtomicUsize,
+    /// The number of evictions in the current epoch, up to the next estimate.
+    in_epoch: atomic::AtomicUsize,
     /// A hand changes only under its shard's lock. It is stored here because a shard has no room.
-    hands: [atomic::AtomicUsize; SHARDS],
+    hands: [Hand; SHARDS],
     /// Selects the shard at which the next search or sample starts.
     cursor: AtomicUsize,
     /// One bit for each shard that may have a response, so that eviction can skip empty shards. A
     /// bit changes only under its shard's lock.
     nonempty_shards: [AtomicU64; SHARDS.div_ceil(64)],
+}
+
+#[derive(Default)]
+struct Hand {
+    position: atomic::AtomicUsize,
+    /// Whether the previous victim was the first response that its search examined. If new keys
+    /// have equal TTLs and no hits, the responses lie in the order of their ranks, and a longer
+    /// search would find no better victim.
+    is_in_order: atomic::AtomicBool,
+}
+
+impl Hand {
+    #[inline(always)]
+    fn set(&self, position: usize, is_in_order: bool) {
+        self.position.store(position, Ordering::Relaxed);
+        self.is_in_order.store(is_in_order, Ordering::Relaxed);
+    }
 }
 
 /// Every hit reads the epoch, so the epoch shares its cache line with nothing that changes often.
@@ -77,14 +103,6 @@ struct Epochs {
     of_insertions: AtomicU16,
 }
 
-/// The periodic work of an `Evictor`, in numbers of evictions. The window's usage lock protects the
-/// schedule, because every eviction takes that lock anyway.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Schedule {
-    since_epoch: usize,
-    until_estimate: usize,
-}
-
 impl Evictor {
     pub fn new(by_popularity: bool) -> Self {
         Self {
@@ -93,8 +111,11 @@ impl Evictor {
                 current: AtomicU16::new(by_popularity.into()),
                 of_insertions: AtomicU16::new(0),
             },
-            threshold: atomic::AtomicU64::new(NO_THRESHOLD),
-            hands: [const { atomic::AtomicUsize::new(0) }; SHARDS],
+            low_threshold: NO_THRESHOLD.into(),
+            high_threshold: NO_THRESHOLD.into(),
+            until_estimate: 0.into(),
+            in_epoch: 0.into(),
+            hands: std::array::from_fn(|_| Hand::default()),
             cursor: AtomicUsize::new(0),
             nonempty_shards: std::array::from_fn(|_| AtomicU64::new(0)),
         }
@@ -115,62 +136,68 @@ impl Evictor {
         cached.popularity().record_hit(self.epoch());
     }
 
-    /// Counts an eviction from a table of `entries` responses.
-    #[inline]
-    pub fn count_eviction(&self, schedule: &mut Schedule, entries: usize) {
-        schedule.until_estimate = schedule.until_estimate.saturating_sub(1);
-        if !self.by_popularity {
-            return;
-        }
-        schedule.since_epoch += 1;
-        if schedule.since_epoch > entries / EPOCHS_PER_TURNOVER {
-            // All scores fall in a new epoch, which outdates the threshold.
-            *schedule = Schedule::default();
-            let next = self.epoch().wrapping_add(1);
-            self.epochs.current.store(next, Ordering::Relaxed);
-            self.epochs.of_insertions.store(next, Ordering::Relaxed);
-        }
+    /// Makes the next eviction estimate new thresholds, because the table has been emptied.
+    pub fn reset(&self) {
+        self.until_estimate.store(0, Ordering::Relaxed);
     }
 
-    /// Samples a table of `entries` responses for a new threshold. No shard may be locked.
-    pub fn estimate_threshold<K, R>(&self, shards: &Shards<K, R>, entries: usize) {
-        let mut ranks = [Rank::MAX; THRESHOLD_SAMPLE];
-        let mut count = 0;
-        if entries >= MIN_ENTRIES {
-            self.sample(shards, entries, THRESHOLD_SAMPLE, |rank, _, _| {
-                ranks[count] = rank;
-                count += 1;
-            });
-        }
-        let threshold = if count == THRESHOLD_SAMPLE {
-            *ranks.select_nth_unstable(THRESHOLD_INDEX).1
-        } else {
-            NO_THRESHOLD
-        };
-        self.threshold.store(threshold, Ordering::Relaxed);
+    /// Returns the position of a victim in the locked shard with this number, or `None` if the
+    /// caller must unlock the shard and call [`Self::evict`].
+    #[inline(always)]
+    pub fn find_victim<K, R>(&self, slab: &Slab<K, R>, number: usize) -> Option<usize> {
+        let remaining = self.until_estimate.load(Ordering::Relaxed).checked_sub(1)?;
+        let position = self.search(slab, number)?;
+        self.until_estimate.store(remaining, Ordering::Relaxed);
+        Some(position)
     }
 
-    /// Returns the position of a response within the threshold, in the locked shard with this
-    /// number.
-    #[inline]
-    pub fn search<K, R>(&self, slab: &Slab<K, R>, number: usize) -> Option<usize> {
-        let threshold = self.threshold.load(Ordering::Relaxed);
+    #[inline(always)]
+    fn search<K, R>(&self, slab: &Slab<K, R>, number: usize) -> Option<usize> {
+        let low = self.low_threshold.load(Ordering::Relaxed);
+        let high = self.high_threshold.load(Ordering::Relaxed);
         let epoch = self.epoch();
         let all = slab.all();
-        let mut hand = self.hands[number].load(Ordering::Relaxed);
-        let found = (0..all.len().min(SEARCH_LEN)).find_map(|_| {
-            let position = if hand < all.len() { hand } else { 0 };
-            hand = position + 1;
-            (self.rank(&all[position], epoch) <= threshold).then_some(position)
-        });
-        self.hands[number].store(hand, Ordering::Relaxed);
-        found
+        // The lowest of only a few responses would often be a poor victim.
+        let high = if all.len() < SEARCH_LEN { low } else { high };
+        let hand = &self.hands[number];
+        let mut position = hand.position.load(Ordering::Relaxed);
+        let mut threshold = if hand.is_in_order.load(Ordering::Relaxed) { high } else { low };
+        let mut lowest = None;
+        for step in 0..all.len().min(SEARCH_LEN) {
+            if position >= all.len() {
+                position = 0;
+            }
+            let rank = self.rank(&all[position], epoch);
+            if rank <= threshold {
+                hand.set(position + 1, step == 0);
+                return Some(position);
+            }
+            if rank <= high && lowest.is_none_or(|(lowest_rank, _, _)| rank < lowest_rank) {
+                lowest = Some((rank, position, step));
+            }
+            threshold = low;
+            position += 1;
+        }
+        let Some((_, victim, step)) = lowest else {
+            hand.set(position, false);
+            return None;
+        };
+        hand.set(victim + 1, step == 0);
+        Some(victim)
     }
 
-    /// Removes a response of low rank from any shard of a table of `entries` responses. Returns
-    /// `None` if the shards have no response. No shard may be locked.
-    pub fn evict<K, R>(&self, shards: &Shards<K, R>, entries: usize) -> Option<CachedEntry<K, R>> {
-        if self.threshold.load(Ordering::Relaxed) != NO_THRESHOLD {
+    /// Removes a response of low rank from any shard. `entries` returns the number of responses.
+    /// Returns `None` if the shards have no response. No shard may be locked.
+    pub fn evict<K, R>(
+        &self,
+        shards: &Shards<K, R>,
+        entries: impl Fn() -> usize,
+    ) -> Option<CachedEntry<K, R>> {
+        match self.until_estimate.load(Ordering::Relaxed).checked_sub(1) {
+            Some(remaining) => self.until_estimate.store(remaining, Ordering::Relaxed),
+            None => self.start_interval(shards, entries()),
+        }
+        if self.low_threshold.load(Ordering::Relaxed) != NO_THRESHOLD {
             let mut numbers = self.nonempty_shards().take(SEARCHED_SHARDS);
             let search = |(number, _)| remove(shards, number, |slab| self.search(slab, number));
             if let Some(victim) = numbers.find_map(search) {
@@ -179,7 +206,7 @@ impl Evictor {
         }
         loop {
             let mut lowest = None;
-            self.sample(shards, entries, VICTIM_SAMPLE, |rank, number, position| {
+            self.sample(shards, entries(), VICTIM_SAMPLE, |rank, number, position| {
                 if lowest.is_none_or(|(lowest_rank, _, _)| rank < lowest_rank) {
                     lowest = Some((rank, number, position));
                 }
@@ -193,6 +220,41 @@ impl Evictor {
                 return Some(victim);
             }
         }
+    }
+
+    /// Advances the epoch if it has ended, and estimates the thresholds for the next evictions.
+    #[cold]
+    fn start_interval<K, R>(&self, shards: &Shards<K, R>, entries: usize) {
+        let epoch_len = entries / EPOCHS_PER_TURNOVER + 1;
+        let interval = epoch_len.min(MAX_ESTIMATE_INTERVAL);
+        self.until_estimate.store(interval - 1, Ordering::Relaxed);
+        let mut in_epoch = self.in_epoch.load(Ordering::Relaxed);
+        if self.by_popularity && in_epoch >= epoch_len {
+            in_epoch = 0;
+            let next = self.epoch().wrapping_add(1);
+            self.epochs.current.store(next, Ordering::Relaxed);
+            self.epochs.of_insertions.store(next, Ordering::Relaxed);
+        }
+        self.in_epoch.store(in_epoch.saturating_add(interval), Ordering::Relaxed);
+
+        let (low, high) = self.estimate(shards, entries).unwrap_or((NO_THRESHOLD, NO_THRESHOLD));
+        self.low_threshold.store(low, Ordering::Relaxed);
+        self.high_threshold.store(high, Ordering::Relaxed);
+    }
+
+    /// Returns the low and the high threshold, or `None` if the table is too small.
+    fn estimate<K, R>(&self, shards: &Shards<K, R>, entries: usize) -> Option<(Rank, Rank)> {
+        if entries < MIN_ENTRIES {
+            return None;
+        }
+        let mut ranks = [Rank::MAX; THRESHOLD_SAMPLE];
+        let mut count = 0;
+        self.sample(shards, entries, THRESHOLD_SAMPLE, |rank, _, _| {
+            ranks[count] = rank;
+            count += 1;
+        });
+        ranks.sort_unstable();
+        (count == THRESHOLD_SAMPLE).then_some((ranks[LOW_POSITION], ranks[HIGH_POSITION]))
     }
 
     /// Calls `visit` with the rank, the shard and the position of up to `size` responses.
@@ -264,22 +326,6 @@ impl Evictor {
 
     fn shard_bit(&self, shard: usize) -> (&AtomicU64, u64) {
         (&self.nonempty_shards[shard / 64], 1 << (shard % 64))
-    }
-}
-
-impl Schedule {
-    pub fn is_estimate_due(self) -> bool {
-        self.until_estimate == 0
-    }
-
-    /// Returns whether the caller must estimate the threshold now. If so, schedules the next
-    /// estimate for a table of `entries` responses.
-    pub fn take_estimate(&mut self, entries: usize) -> bool {
-        let is_due = self.is_estimate_due();
-        if is_due {
-            self.until_estimate = (entries / EPOCHS_PER_TURNOVER + 1).min(MAX_ESTIMATE_INTERVAL);
-        }
-        is_due
     }
 }
 

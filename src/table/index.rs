@@ -1,9 +1,16 @@
 //! The hash index of a slab. It uses open addressing with linear probing, and stores one word per
 //! response.
 //!
-//! The low bits of a word are a slab position plus one, and the high bits are a tag from the hash.
-//! Zero marks an empty word. A separate array of tags would cost each cache hit another memory
-//! access.
+//! The low bits of a word are a slab position plus one, and the middle bits are a tag from the hash.
+//! The top byte is the word's distance from the start of its probe, so that a removal can move
+//! words without reading their entries. Zero marks an empty word. A separate array of tags would
+//! cost each cache hit another memory access.
+
+const DISTANCE_SHIFT: u32 = 24;
+const TAG_AND_POSITION: u32 = (1 << DISTANCE_SHIFT) - 1;
+
+/// This stored distance also stands for all longer ones.
+const MAX_DISTANCE: usize = u8::MAX as usize;
 
 #[derive(Default)]
 pub(super) struct SlabIndex {
@@ -12,17 +19,25 @@ pub(super) struct SlabIndex {
     words: Box<[u32]>,
 }
 
-/// Rotates away the eight bits that selected the shard. The low bits of the result give the start
-/// of the probe, and the remaining bits are the tag.
+/// Drops the eight bits that selected the shard. The low bits of the result give the start of the
+/// probe, and the remaining bits are the tag.
 #[inline(always)]
-fn rotated(hash: u32) -> usize {
-    hash.rotate_right(8) as usize
+fn probe_bits(hash: u32) -> usize {
+    (hash >> 8) as usize
+}
+
+#[inline(always)]
+fn with_distance(word: u32, distance: usize) -> u32 {
+    let distance = u8::try_from(distance).unwrap_or(u8::MAX);
+    word & TAG_AND_POSITION | u32::from(distance) << DISTANCE_SHIFT
 }
 
 impl SlabIndex {
-    /// Builds the index for a slab whose entries have these hashes, in order.
-    pub fn from_hashes(hashes: impl ExactSizeIterator<Item = u32>) -> Self {
-        let words = (hashes.len() * 4).div_ceil(3).next_power_of_two().max(8);
+    /// Builds the index for a slab whose entries have these hashes, in order. `capacity` must be
+    /// at least their number.
+    pub fn from_hashes(hashes: impl Iterator<Item = u32>, capacity: usize) -> Self {
+        let words = (capacity * 4).div_ceil(3).next_power_of_two().max(8);
+        assert!(words <= 1 << DISTANCE_SHIFT, "a table holds fewer than 3 billion responses");
         let mut index = Self { words: vec![0; words].into() };
         hashes.enumerate().for_each(|(pos, hash)| index.insert(hash, pos));
         index
@@ -42,11 +57,12 @@ impl SlabIndex {
     /// is `Some`.
     #[inline(always)]
     pub fn find<T>(&self, hash: u32, check: impl Fn(usize) -> Option<T>) -> Option<T> {
-        let (mask, rotated) = (self.mask(), rotated(hash));
-        let mut at = rotated;
+        let (mask, bits) = (self.mask(), probe_bits(hash));
+        let mut at = bits;
         loop {
-            let word = *self.words.get(at & mask).filter(|word| **word != 0)? as usize;
-            if (word ^ rotated) <= mask
+            let word = *self.words.get(at & mask).filter(|word| **word != 0)?;
+            let word = (word & TAG_AND_POSITION) as usize;
+            if (word ^ bits) <= mask
                 && let Some(found) = check((word & mask) - 1)
             {
                 return Some(found);
@@ -58,13 +74,16 @@ impl SlabIndex {
     /// Adds a position. The caller must have checked the capacity.
     #[inline]
     pub fn insert(&mut self, hash: u32, pos: usize) {
-        self.words[self.position(hash, 0)] = self.word(hash, pos);
+        let at = self.offset_of(hash, 0);
+        let distance = at.wrapping_sub(probe_bits(hash)) & self.mask();
+        self.words[at] = with_distance(self.word(hash, pos), distance);
     }
 
     /// Updates the position of a response that has moved in the slab.
     #[inline]
     pub fn relocate(&mut self, hash: u32, from: usize, to: usize) {
-        self.words[self.position(hash, self.word(hash, from))] = self.word(hash, to);
+        let at = self.offset_of(hash, self.word(hash, from));
+        self.words[at] = self.words[at] & !TAG_AND_POSITION | self.word(hash, to);
     }
 
     /// Removes a position by backward-shift deletion. A probe stops at an empty word, so the
@@ -73,12 +92,16 @@ impl SlabIndex {
     #[inline]
     pub fn remove(&mut self, pos: usize, hash_at: impl Fn(usize) -> u32) {
         let (mask, hash) = (self.mask(), hash_at(pos));
-        let mut gap = self.position(hash, self.word(hash, pos));
+        let mut gap = self.offset_of(hash, self.word(hash, pos));
         let mut at = (gap + 1) & mask;
         while self.words[at] != 0 {
-            let start = rotated(hash_at((self.words[at] as usize & mask) - 1));
-            if at.wrapping_sub(start) & mask >= at.wrapping_sub(gap) & mask {
-                self.words[gap] = self.words[at];
+            let word = self.words[at];
+            let mut distance = (word >> DISTANCE_SHIFT) as usize;
+            if distance == MAX_DISTANCE {
+                distance = at.wrapping_sub(probe_bits(hash_at((word as usize & mask) - 1))) & mask;
+            }
+            if let Some(shorter) = distance.checked_sub(at.wrapping_sub(gap) & mask) {
+                self.words[gap] = with_distance(word, shorter);
                 gap = at;
             }
             at = (at + 1) & mask;
@@ -86,17 +109,18 @@ impl SlabIndex {
         self.words[gap] = 0;
     }
 
+    /// Returns a word without its distance.
     #[inline]
+    #[allow(clippy::cast_possible_truncation, reason = "the tag and the position have 24 bits")]
     fn word(&self, hash: u32, pos: usize) -> u32 {
-        let word = (rotated(hash) & !self.mask()) | (pos + 1);
-        u32::try_from(word).expect("256 shards of 2^32 outgrow all memory")
+        ((probe_bits(hash) & !self.mask()) | (pos + 1)) as u32
     }
 
-    /// Returns the offset at which the probe for `hash` finds `word`.
+    /// Returns the offset at which the probe for `hash` finds `word`, which has no distance.
     #[inline]
-    fn position(&self, hash: u32, word: u32) -> usize {
-        let mut at = rotated(hash) & self.mask();
-        while self.words[at] != word {
+    fn offset_of(&self, hash: u32, word: u32) -> usize {
+        let mut at = probe_bits(hash) & self.mask();
+        while self.words[at] & TAG_AND_POSITION != word {
             assert!(self.words[at] != 0, "every response is indexed");
             at = (at + 1) & self.mask();
         }

@@ -149,18 +149,19 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     #[inline(always)]
     pub(super) fn admit(
         &self,
-        slab: &mut Slab<K, R>,
+        slab: &Slab<K, R>,
         hash: u32,
         old: Option<usize>,
         weight: usize,
         reservation: Option<&mut Reservation<'_, K, R>>,
-    ) -> Admission<K, R> {
+    ) -> Option<Admission> {
         let Some(reservation) = reservation else {
             return self.window.admit(slab, hash, old, weight);
         };
         reservation.settle(true);
-        let replace = |position| Admission::Replaced(self.window.remove(slab, position));
-        old.map_or(Admission::Reserved, replace)
+        let Some(position) = old else { return Some(Admission::Reserved) };
+        self.window.release(slab.all()[position].weight());
+        Some(Admission::Replaces(position))
     }
 
     /// Evicts responses until a new response of this weight fits, and reserves its capacity.
@@ -182,18 +183,29 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         reservation
     }
 
-    /// Drops the entry that `Window::admit` has removed, if any. No lock may be held.
+    /// Makes sure that a sweep drops a new response with this expiry. Call this method before any
+    /// user destructor runs, because a destructor may panic.
     #[inline(always)]
-    pub(super) fn discard(&self, admission: Admission<K, R>) {
-        match admission {
-            Admission::Evicted(victim) if victim.is_valid() => {
-                self.threads.local().counters.evictions.increment();
-                self.warn_of_eviction();
-            }
-            Admission::Evicted(_)
-            | Admission::Replaced(_)
-            | Admission::Reserved
-            | Admission::Full => {}
+    pub(super) fn schedule_sweep_for(&self, expires: Timestamp) {
+        if self.window.needs_earlier_sweep(expires) {
+            self.schedule_sweep(expires);
+        }
+    }
+
+    /// Counts the response that `Window::insert` has displaced, if it belongs to another key and
+    /// has not expired. No lock may be held.
+    #[inline(always)]
+    pub(super) fn count_eviction(
+        &self,
+        admission: Admission,
+        displaced: Option<&CachedEntry<K, R>>,
+        now: Timestamp,
+    ) {
+        if let (Admission::Evicts(_), Some(victim)) = (admission, displaced)
+            && now < victim.expires
+        {
+            self.threads.local().counters.evictions.increment();
+            self.warn_of_eviction();
         }
     }
 

@@ -16,6 +16,11 @@ use crate::platform::clock::{NEVER, Timestamp};
 /// keeps when it shrinks.
 const MIN_GROWTH: usize = 4;
 
+/// The capacity of a sparse index per entry, and the most entries that have such an index. The
+/// sparse indexes of a table take at most 1 MiB.
+const SPARSE_CAPACITY_FACTOR: usize = 3;
+const MAX_SPARSE_LEN: usize = 256;
+
 pub(super) struct Slab<K, R> {
     index: SlabIndex,
     all: Vec<CachedEntry<K, R>>,
@@ -99,14 +104,35 @@ impl<K, R> Slab<K, R> {
         if position < self.index.capacity() {
             self.index.insert(hash, position);
         } else {
-            self.rebuild_index();
+            self.rebuild_index(self.all.len());
         }
     }
 
-    /// Rebuilds the index, and returns the old one.
+    /// Replaces the entry at `position`, and returns the old entry. No other entry moves.
+    #[inline(always)]
+    pub fn replace(&mut self, position: usize, cached: CachedEntry<K, R>) -> CachedEntry<K, R> {
+        self.index.remove(position, |position| self.all[position].hash());
+        self.index.insert(cached.hash(), position);
+        self.expiries.insert(position, cached.expires);
+        replace(&mut self.all[position], cached)
+    }
+
+    /// Enlarges a small index to at least four words per entry. In a full table, each insertion
+    /// also removes an entry, and the mispredicted branches of long probes would dominate its cost.
+    /// A large index stays dense, because its cost is dominated by cache misses.
+    #[inline(always)]
+    pub fn thin_out_index(&mut self) {
+        let wanted = SPARSE_CAPACITY_FACTOR * self.all.len();
+        if self.index.capacity() < wanted && self.all.len() <= MAX_SPARSE_LEN {
+            self.rebuild_index(wanted);
+        }
+    }
+
+    /// Rebuilds the index with at least this capacity, and returns the old one.
     #[cold]
-    fn rebuild_index(&mut self) -> SlabIndex {
-        replace(&mut self.index, SlabIndex::from_hashes(self.all.iter().map(CachedEntry::hash)))
+    fn rebuild_index(&mut self, capacity: usize) -> SlabIndex {
+        let hashes = self.all.iter().map(CachedEntry::hash);
+        replace(&mut self.index, SlabIndex::from_hashes(hashes, capacity))
     }
 
     pub fn remove(&mut self, position: usize) -> CachedEntry<K, R> {
@@ -139,7 +165,12 @@ impl<K, R> Slab<K, R> {
         self.all.append(&mut all);
         let resized = self.expiries.resized(self.all.len());
         let expiries = replace(&mut self.expiries, resized);
-        Self { index: self.rebuild_index(), all, expiries, anchor: ArenaAnchor::default() }
+        Self {
+            index: self.rebuild_index(self.all.len()),
+            all,
+            expiries,
+            anchor: ArenaAnchor::default(),
+        }
     }
 }
 
@@ -154,6 +185,7 @@ mod tests {
         // Adjacent keys share a hash.
         check(|key| (key / 2).wrapping_mul(0x9e37_79b9));
         // All probes start near the end of the index and wrap around.
+        // The longest probes exceed the distance that a word can store.
         check(|key| !((key % 7) << 8));
     }
 
@@ -161,10 +193,14 @@ mod tests {
         let position =
             |slab: &Slab<u32, ()>, key| Some(slab.find(hash(key), |it| it.key == key)?.0);
         let mut slab = Slab::default();
-        for key in 0..200 {
-            slab.insert(entry(key, hash(key), 0));
+        for key in 0..400 {
+            slab.insert(entry(key + 1000, hash(key + 1000), 0));
         }
-        let order: Vec<u32> = (0..200).map(|round| round * 77 % 200).collect();
+        for key in 0..400 {
+            let replaced = slab.replace(key as usize, entry(key, hash(key), 0));
+            assert_eq!((replaced.key, position(&slab, replaced.key)), (key + 1000, None));
+        }
+        let order: Vec<u32> = (0..400).map(|round| round * 77 % 400).collect();
         for (round, key) in order.iter().enumerate() {
             assert_eq!(slab.remove(position(&slab, *key).unwrap()).key, *key);
             slab.trim();

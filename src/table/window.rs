@@ -17,12 +17,12 @@
 //! release their partial reservations and proceed one at a time.
 
 use std::mem::take;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::cached::CachedEntry;
 use super::config::TableConfig;
 use super::entry::{StoredKey, StoredResponse};
-use super::eviction::{Evictor, Schedule};
+use super::eviction::Evictor;
 use super::shards::{SHARDS, Shards, shard_of};
 use super::slab::Slab;
 use crate::platform::clock::{self, NEVER, Timestamp};
@@ -45,6 +45,9 @@ pub(super) struct Window {
     max_bytes: usize,
     entry_overhead: usize,
     usage: Mutex<Usage>,
+    /// Whether the window has been found to hold `max_entries`, and has released none since. The
+    /// flag changes under the usage lock, and lets a full table evict without taking that lock.
+    is_full: AtomicBool,
     /// Serializes threads that need capacity when there is nothing to evict. Only the holder of
     /// this lock may keep a partial reservation while it waits.
     eviction_lock: Mutex<()>,
@@ -59,20 +62,17 @@ pub(super) struct Window {
 struct Usage {
     entries: usize,
     bytes: usize,
-    schedule: Schedule,
 }
 
-/// The result of an attempt to reserve capacity while one shard is locked. Dropping an entry runs
-/// user code.
-pub(super) enum Admission<K, R> {
+/// The source of the capacity for a new response. A position is valid until its shard is unlocked.
+#[derive(Clone, Copy)]
+pub(super) enum Admission {
     /// The capacity was free.
     Reserved,
-    /// The capacity comes from the key's old response.
-    Replaced(CachedEntry<K, R>),
-    /// The capacity comes from the response of another key.
-    Evicted(CachedEntry<K, R>),
-    /// Nothing is reserved. The caller must unlock the shard, and evict from the whole table.
-    Full,
+    /// The new response replaces the key's old response at this position.
+    Replaces(usize),
+    /// The new response replaces the response of another key at this position.
+    Evicts(usize),
 }
 
 impl Window {
@@ -82,6 +82,7 @@ impl Window {
             max_bytes: config.max_bytes,
             entry_overhead,
             usage: Mutex::default(),
+            is_full: AtomicBool::new(false),
             eviction_lock: Mutex::default(),
             evictor: Evictor::new(config.evicts_by_popularity),
             earliest_expiry: AtomicU64::new(NEVER),
@@ -96,47 +97,25 @@ impl Window {
 
     /// Reserves capacity for a response with this hash, whose locked shard has `slab`. `old` is the
     /// position of the key's current response, whose capacity is reused so that an overwrite evicts
-    /// nothing.
+    /// nothing. Returns `None` if the caller must unlock the shard, and evict from the whole table.
     #[inline(always)]
     pub fn admit<K: StoredKey, R: StoredResponse>(
         &self,
-        slab: &mut Slab<K, R>,
+        slab: &Slab<K, R>,
         hash: u32,
         old: Option<usize>,
         weight: usize,
-    ) -> Admission<K, R> {
-        if let Some(position) = old {
-            return self
-                .displace(slab, position, weight)
-                .map_or(Admission::Full, Admission::Replaced);
-        }
-        {
-            let mut usage = self.usage.lock();
-            if self.try_add(&mut usage, weight) {
-                return Admission::Reserved;
-            }
-            let entries = usage.entries;
-            self.evictor.count_eviction(&mut usage.schedule, entries);
-            if usage.schedule.is_estimate_due() {
-                return Admission::Full;
-            }
-        }
-        let victim = self.evictor.search(slab, shard_of(hash));
-        let victim = victim.and_then(|position| self.displace(slab, position, weight));
-        victim.map_or(Admission::Full, Admission::Evicted)
-    }
-
-    /// Removes a response, and keeps its capacity for a response of this weight. Returns `None` and
-    /// changes nothing if the new response would not fit.
-    #[inline]
-    fn displace<K: StoredKey, R: StoredResponse>(
-        &self,
-        slab: &mut Slab<K, R>,
-        position: usize,
-        weight: usize,
-    ) -> Option<CachedEntry<K, R>> {
+    ) -> Option<Admission> {
+        let (position, admission) = if let Some(position) = old {
+            (position, Admission::Replaces(position))
+        } else if !self.is_full.load(Ordering::Relaxed) && self.reserve(weight) {
+            return Some(Admission::Reserved);
+        } else {
+            let position = self.evictor.find_victim(slab, shard_of(hash))?;
+            (position, Admission::Evicts(position))
+        };
         let old_weight = slab.all()[position].weight();
-        (old_weight == weight || self.exchange(old_weight, weight)).then(|| slab.remove(position))
+        (old_weight == weight || self.exchange(old_weight, weight)).then_some(admission)
     }
 
     /// Reserves capacity for a response. Returns `false` if the response does not fit without an
@@ -153,6 +132,8 @@ impl Window {
         if fits {
             usage.entries += 1;
             usage.bytes += weight;
+        } else if usage.entries == self.max_entries {
+            self.is_full.store(true, Ordering::Relaxed);
         }
         fits
     }
@@ -161,6 +142,7 @@ impl Window {
         let mut usage = self.usage.lock();
         usage.entries -= 1;
         usage.bytes -= weight;
+        self.is_full.store(false, Ordering::Relaxed);
     }
 
     /// Releases the capacity of every response in a slab that is about to be dropped.
@@ -169,6 +151,8 @@ impl Window {
         let mut usage = self.usage.lock();
         usage.entries -= slab.all().len();
         usage.bytes -= bytes;
+        self.is_full.store(false, Ordering::Relaxed);
+        self.evictor.reset();
     }
 
     /// Replaces reserved capacity of weight `old` with capacity of weight `new`. Returns `false`
@@ -176,7 +160,7 @@ impl Window {
     /// partial reservation.
     fn exchange(&self, old: usize, new: usize) -> bool {
         let mut usage = self.usage.lock();
-        let mut next = Usage { entries: usage.entries - 1, bytes: usage.bytes - old, ..*usage };
+        let mut next = Usage { entries: usage.entries - 1, bytes: usage.bytes - old };
         let fits = self.try_add(&mut next, new);
         if fits {
             *usage = next;
@@ -184,19 +168,34 @@ impl Window {
         fits
     }
 
-    /// Inserts a response whose capacity has been reserved by `admission`.
+    /// Inserts a response that has been admitted, and returns the response that it replaces.
+    /// Dropping the result runs user code.
     #[inline(always)]
     pub fn insert<K, R>(
         &self,
         slab: &mut Slab<K, R>,
         cached: CachedEntry<K, R>,
-        admission: &Admission<K, R>,
-    ) {
-        if let Admission::Replaced(old) = admission {
-            cached.popularity().inherit(old.popularity());
-        }
+        admission: Admission,
+    ) -> Option<CachedEntry<K, R>> {
         self.evictor.record_insertion(&cached);
-        slab.insert(cached);
+        let position = match admission {
+            Admission::Reserved => {
+                slab.insert(cached);
+                return None;
+            }
+            Admission::Replaces(position) => {
+                cached.popularity().inherit(slab.all()[position].popularity());
+                position
+            }
+            Admission::Evicts(position) => {
+                // Under a byte limit, a larger index would take memory that the limit omits.
+                if self.is_full.load(Ordering::Relaxed) {
+                    slab.thin_out_index();
+                }
+                position
+            }
+        };
+        Some(slab.replace(position, cached))
     }
 
     /// Records that a caller has received a response. Its shard must be locked.
@@ -235,7 +234,7 @@ impl Window {
         let mut partial = None;
         let mut guard = None;
         while !partial.map_or_else(|| self.reserve(weight), |old| self.exchange(old, weight)) {
-            if let Some(victim) = self.evict(shards, partial.is_none()) {
+            if let Some(victim) = self.evictor.evict(shards, || self.usage.lock().entries) {
                 if partial.is_some() {
                     // The victim and the partial reservation each count as one entry. Merging them
                     // releases one entry but no weight.
@@ -254,22 +253,6 @@ impl Window {
                 yield_now();
             }
         }
-    }
-
-    /// Removes a victim, without releasing its capacity. Returns `None` if the shards have no
-    /// response. `admit` has already counted the first eviction for a new response.
-    fn evict<K, R>(&self, shards: &Shards<K, R>, is_first: bool) -> Option<CachedEntry<K, R>> {
-        let mut usage = self.usage.lock();
-        let entries = usage.entries;
-        if !is_first {
-            self.evictor.count_eviction(&mut usage.schedule, entries);
-        }
-        let is_estimate_due = usage.schedule.take_estimate(entries);
-        drop(usage);
-        if is_estimate_due {
-            self.evictor.estimate_threshold(shards, entries);
-        }
-        self.evictor.evict(shards, entries)
     }
 
     /// Returns whether a response with this expiry needs an earlier sweep than the scheduled one.

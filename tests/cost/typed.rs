@@ -24,6 +24,8 @@ pub const WORKLOADS: &[Workload] = &[
     workload("window_and_forget", window_and_forget),
     workload("replay_64", replay::<64>),
     workload("replay_64k", replay::<65_536>),
+    workload("replay_stale_for", replay_with_stale_for),
+    workload("full_table_miss", full_table_miss),
 ];
 
 type Table<const N: usize, S = DefaultHasher> = DedupTable<[u8; N], u64, S>;
@@ -141,4 +143,29 @@ fn replay<const SIZE: usize>(rounds: usize) -> usize {
         Ok(Begin::Replayed(response)) => assert_eq!(SIZE, black_box(response).len()),
         other => panic!("expected a replay: {other:?}"),
     })
+}
+
+/// Replays a fresh value from a table whose values can become stale.
+fn replay_with_stale_for(rounds: usize) -> usize {
+    let table: Table<16> = builder().completed_ttl(HOUR).stale_for(HOUR).build();
+    let keys = keys();
+    for key in &keys[..HOT] {
+        table.insert(key, 1).unwrap();
+    }
+    counted(rounds, |round| {
+        assert!(matches!(table.begin(&keys[round % HOT]), Ok(Begin::Replayed(1))));
+    })
+}
+
+/// Completes new keys in a full table. Eviction by popularity with a fixed hasher makes the victims
+/// independent of the clock, and so the counts reproducible.
+fn full_table_miss(rounds: usize) -> usize {
+    const CAPACITY: usize = 10_000;
+    let builder = builder().completed_ttl(HOUR).max_completed(CAPACITY);
+    let table: Table<16, FastHasher> = builder.evict_by_popularity().build();
+    for number in 0..3 * CAPACITY as u128 {
+        table.insert(&number.to_le_bytes(), 1).unwrap();
+    }
+    let keys = keys();
+    counted(rounds, |round| expect_lead(table.begin(&keys[round]).unwrap()).complete(1).unwrap())
 }

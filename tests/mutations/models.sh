@@ -48,7 +48,7 @@ mutate leader-published-too-early deadlock::caller_waits_for_its_successor_after
 
 # Asynchronous work.
 mutate woken-while-polled-not-repeated work::polling_caller_is_dropped src/table/work.rs \
-    's/has_ended \|\| self\.task_waker\.is_woken\.load\(Ordering::Acquire\)/has_ended/'
+    's/has_ended \|\| self\.waker\.is_woken\.load\(Ordering::Acquire\)/has_ended/'
 mutate work-ends-with-any-caller work::polling_caller_is_dropped src/table/work.rs \
     's/if state\.callers\.is_empty\(\)/if true/'
 mutate error-not-shared work::work_fails_while_others_poll src/table/run_async.rs \
@@ -76,8 +76,11 @@ mutate partial-reservations-deadlock window::large_responses_compete_for_capacit
     's/if let Some\(partial\) = partial\.take\(\)/if let Some(partial) = partial.filter(|_| false)/'
 
 mutate room-held-while-destructors-run window::destructor_of_evicted_value_needs_capacity src/table/complete.rs \
-    's/Reservation::settle\(reservation, false\);//' src/table/maintenance.rs \
+    's/reservation\.settle\(false\);//' src/table/maintenance.rs \
     's/self\.settle\(false\);/self.evicted.clear();\n self.settle(false);/'
+
+mutate victim-weight-ignored window::evictions_within_a_shard_respect_the_byte_limit src/table/window.rs \
+    's/old_weight == weight \|\|/true ||/'
 
 # Cached results.
 mutate replayed-at-its-end window::expired_response_is_never_replayed src/platform/clock.rs \

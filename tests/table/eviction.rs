@@ -94,6 +94,17 @@ fn refresh_in_a_full_table_evicts_nothing() {
 }
 
 #[test]
+fn full_table_reuses_the_capacity_of_forgotten_keys() {
+    let table = builder(CAPACITY).build();
+    request(&table, 0..2 * CAPACITY);
+    for key in 2 * CAPACITY - 100..2 * CAPACITY {
+        assert_eq!(table.forget(&key.to_string()), Ok(true));
+    }
+    request(&table, 2 * CAPACITY..2 * CAPACITY + 100);
+    assert_eq!((table.stats().completed, table.stats().evictions), (CAPACITY, CAPACITY));
+}
+
+#[test]
 fn byte_limit_holds_when_victims_have_other_weights() {
     const MAX_BYTES: u64 = 10 * CAPACITY;
     let weight = |value: u64| 1 + value % 19;

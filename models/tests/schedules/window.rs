@@ -99,6 +99,41 @@ fn large_responses_compete_for_capacity() {
     });
 }
 
+/// A table with thresholds evicts within the locked shard, while other threads evict from all
+/// shards and forget a key. The limit holds throughout, and no weight is lost.
+#[test]
+fn evictions_within_a_shard_respect_the_byte_limit() {
+    const CAPACITY: u64 = 6;
+    check(|| {
+        let fixture = Fixture::new(|table| {
+            let table = table.completed_ttl(LONG_TTL).max_bytes(usize::try_from(CAPACITY).unwrap());
+            table.evict_by_popularity().weigher(|_, value| usize::try_from(value.made_by).unwrap())
+        });
+        let f = &fixture;
+        // The last key causes the first eviction, which estimates the thresholds.
+        let old_keys = 10..=10 + CAPACITY;
+        for key in old_keys.clone() {
+            assert_eq!(f.call(key, 1), Observed::Led);
+        }
+        threads(|s| {
+            for (key, weight) in [(A, 2), (B, 1), (A2, 3)] {
+                s.spawn(move || {
+                    assert_eq!(f.call(key, weight), Observed::Led);
+                    assert!(f.table.stats().completed_bytes <= CAPACITY);
+                });
+            }
+            s.spawn(|| f.table.forget(&12).unwrap());
+        });
+        let cached = old_keys.clone().chain([A, B, A2]).filter_map(|key| f.table.get(&key).unwrap());
+        let weight: u64 = cached.map(|value| value.made_by).sum();
+        assert_eq!(f.table.stats().completed_bytes, weight);
+        for key in old_keys {
+            f.table.forget(&key).unwrap();
+        }
+        fixture.assert_no_leak();
+    });
+}
+
 /// A response whose destructor completes another key.
 struct CompleteOnDrop(Weak<Chain>, Option<u64>);
 
