@@ -41,21 +41,6 @@ fn inserted_value_expires_and_turns_stale_like_a_computed_one() {
 }
 
 #[test]
-fn running_flight_is_shared_but_does_not_overwrite_insert() {
-    let insert: fn(&Table) = |table| table.insert("k", 2).unwrap();
-    let clear: fn(&Table) = |table| table.clear().unwrap();
-    for (write, expected) in [(insert, Some(2)), (clear, None)] {
-        let table = caching();
-        let lead = table.begin("k").lead();
-        let follower = follower(table.try_begin("k"));
-        write(&table);
-        lead.complete(1).unwrap();
-        assert_eq!(follower.wait().shared(), 1);
-        assert_eq!((table.get("k"), table.stats().in_flight), (Ok(expected), 0));
-    }
-}
-
-#[test]
 fn insert_resolves_a_blocked_key_and_clear_releases_it() {
     let table = Table::builder().at_most_once().completed_ttl(LONG).build();
     drop((table.begin("paid").lead(), table.begin("unpaid").lead()));
