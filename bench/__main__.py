@@ -17,22 +17,23 @@ from bench.suite.workspace import ROOT, Workspace
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python3 -m bench", description=__doc__)
     parser.add_argument("step", nargs="?", choices=["build", "measure", "page"])
-    parser.add_argument("parts", nargs="*", metavar="PART", help=f"measure only these: {', '.join(parts.PARTS)}")
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"build or measure only: {', '.join(parts.PARTS)}")
     parser.add_argument(
         "--quick",
         action="store_true",
         help="test the pipeline with unoptimised builds and one short round; writes only to target/bench/quick",
     )
     parser.add_argument("--lib-dir", type=Path, help="use the libonceflight.so and onceflight in this directory")
+    parser.add_argument("--traces", type=Path, help="measure hit ratios on the *.u32 files in this directory")
     options = parser.parse_intermixed_args()
-    if options.parts and options.step != "measure":
-        parser.error("only the step `measure` takes parts")
+    if options.parts and options.step == "page":
+        parser.error("only the steps `build` and `measure` take parts")
     if unknown := [name for name in options.parts if name not in parts.PARTS]:
         parser.error(f"unknown part {unknown[0]}; choose from {', '.join(parts.PARTS)}")
 
-    workspace = Workspace(options.quick)
+    workspace = Workspace(options.quick, options.traces)
     if options.step in (None, "build"):
-        build.run(workspace, options.lib_dir)
+        build.run(workspace, options.parts, options.lib_dir)
     if not workspace.python.exists() or (options.step == "measure" and not workspace.manifest.exists()):
         parser.error(f"nothing is built; run `{workspace.command('build')}` first")
     succeeded = True

@@ -21,12 +21,12 @@ def main() -> None:
     workspace = Workspace(quick="--quick" in sys.argv)
     if not workspace.data.exists():
         sys.exit(f"bench: there is no data; run `{workspace.command('measure')}` first")
-    run, measurements = results.read(workspace.data)
+    runs = results.read(workspace.data)
     missing: set[str] = set()
 
     def generate(block: re.Match[str]) -> str:
         # Each block gets its own view, which records the measurements that the block cites.
-        data, name = Data(run, measurements), block[2]
+        data, name = Data(runs), block[2]
         if name in plots.PLOTS:
             text = plots.embed(name, data, workspace.data.parent, workspace.previews)
         else:

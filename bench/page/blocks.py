@@ -26,9 +26,12 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def with_command(data: Data, *texts: str) -> str:
-    """Appends the command that measures the figures which the block has used."""
+    """Appends the command that measures the figures which the block has used, and the runs that they come from."""
     parts = " ".join(dict.fromkeys(found.part for found in data.used))
-    return "\n\n".join([*texts, *([f"Command: `python3 -m bench measure {parts}`"] if parts else [])])
+    command = f"Command: `python3 -m bench measure {parts}`"
+    if len(data.runs) > 1:
+        command += f" ({' and '.join(f'run {data.runs.index(run) + 1}' for run in data.used_runs())})"
+    return "\n\n".join([*texts, *([command] if parts else [])])
 
 
 def comparison_table(data: Data, subject: str, rows: Iterable[Comparison]) -> str:
@@ -38,11 +41,15 @@ def comparison_table(data: Data, subject: str, rows: Iterable[Comparison]) -> st
 
 
 def machine(data: Data) -> str:
-    return paragraph(
-        "All figures come from one build, measured on {date} on {machine}, with Linux {linux}, Rust {rust}, GCC {gcc} "
-        "and Python {python}. [The raw data](benchmarks/figures.jsonl) names the commit, and has the result of every "
-        "round that was used.".format_map(data.run)
-    )
+    templates = ["{commit}", "{date}", "{machine}", "Linux {linux}, Rust {rust}, GCC {gcc}, Python {python}"]
+    rows = [
+        [str(number), ", ".join(run.parts), *(template.format_map(run.description) for template in templates)]
+        for number, run in enumerate(data.runs, 1)
+    ]
+    text = "[The raw data](benchmarks/figures.jsonl) has the result of every round that was used."
+    if len(data.runs) > 1:
+        text += " Each table below names its run. Do not compare figures from different runs."
+    return f"{table(['Run', 'Parts', 'Commit', 'Date', 'Machine', 'Software'], rows)}\n\n{paragraph(text)}"
 
 
 def stampede(data: Data) -> str:
@@ -64,7 +71,7 @@ def losses(data: Data) -> str:
     items = []
     for heading, rows in comparisons.SECTIONS.items():
         anchor = re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
-        for row in rows:
+        for row in (row for row in rows if row.is_shown(data)):
             ours, peer = row.measurements(data)
             if ours and peer and cost(ours) > LOSS_THRESHOLD * cost(peer):
                 factor = f"{ratio(ours, peer)} times the {cost_name(ours)}"
@@ -89,12 +96,22 @@ def rust(data: Data) -> str:
 
 
 def hit_ratio(data: Data) -> str:
-    names = ["onceflight", "quick_cache", "moka"]
+    names = ["onceflight", comparisons.POPULARITY, "quick_cache", "moka"]
     rows = [
-        [row.label(data), *(amount(data.one("hit-ratio", it, n=row.n)) for it in names)]
-        for row in comparisons.HIT_RATIO
+        [row.label(data), *(amount(data.one(row.benchmark, name, n=row.n)) for name in names)]
+        for row in [*comparisons.HIT_RATIO, comparisons.TRACES]
+        if row.is_shown(data)
     ]
-    return with_command(data, table(["Hit ratio with", *names], rows))
+    return with_command(data, table(["Workload", "onceflight by expiry", "By popularity", "quick_cache", "moka"], rows))
+
+
+def cache(data: Data) -> str:
+    stale, plain = (data.one("replay-stale-for", name) for name in ("onceflight stale_for", "onceflight"))
+    rows = [
+        ["Hit on a fresh result with `stale_for`", amount(stale), f"{amount(plain)} (without)", ratio(stale, plain)]
+    ]
+    peers = comparison_table(data, "Operation", (row for row in comparisons.CACHE if row.is_shown(data)))
+    return with_command(data, peers, table(["Operation", "Time", "Baseline", "Ratio"], rows))
 
 
 def expiry(data: Data) -> str:
@@ -177,8 +194,9 @@ def headline(data: Data) -> str:
         ["Overhead of a call with a new key, in Rust", amount(new_key), named_amount(new_key_peer)],
         ["A call that finds a cached result, in Rust", amount(replay), ", ".join(replay_peers)],
     ]
+    machines = " and ".join(dict.fromkeys(run.description["machine"] for run in data.used_runs()))
     introduction = paragraph(
-        f"`make bench` measured these figures on {data.run['machine']}. [The benchmarks](docs/benchmarks.md) also "
+        f"`make bench` measured these figures on {machines}. [The benchmarks](docs/benchmarks.md) also "
         "cover C, C++, Python, the stores and the proxy, and list the cases in which onceflight loses."
     )
     return f"{introduction}\n\n{table(['Case', 'onceflight', 'Baseline or fastest peer'], rows)}"
@@ -186,5 +204,8 @@ def headline(data: Data) -> str:
 
 BLOCKS: dict[str, Callable[[Data], str]] = {
     block.__name__.replace("_", "-"): block
-    for block in (headline, machine, stampede, losses, rust, hit_ratio, expiry, native, python, stores, proxy, job)
+    for block in (
+        *(headline, machine, stampede, losses, rust, hit_ratio, cache),
+        *(expiry, native, python, stores, proxy, job),
+    )
 }

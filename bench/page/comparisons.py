@@ -19,6 +19,10 @@ class Comparison(NamedTuple):
     peers: tuple[str, ...] = ()  # empty for all peers of the benchmark
     threads: int | None = None
     n: int | None = None  # None for the largest that was measured
+    is_optional: bool = False  # whether the page omits the row if it was not run
+
+    def is_shown(self, data: Data) -> bool:
+        return not self.is_optional or data.has(self.benchmark, self.n)
 
     def label(self, data: Data) -> str:
         return self.template.format(n=f"{self.n or data.largest_n(self.benchmark, self.threads):,}")
@@ -55,7 +59,21 @@ RUST = [
     Comparison("Memory per key in flight", "memory-flight"),
 ]
 
-HIT_RATIO = [Comparison("A capacity of {n} results", "hit-ratio", n=n) for n in (1_000, 10_000)]
+POPULARITY = "onceflight popularity"
+# The traces are not part of the repository.
+TRACES = Comparison("Mean of {n} traces", "hit-ratio-traces", POPULARITY, is_optional=True)
+HIT_RATIO = [Comparison("Zipf, with a capacity of {n}", "hit-ratio", POPULARITY, n=n) for n in (1_000, 10_000)]
+
+CACHE = [
+    # A quick run measures only the smallest table.
+    *(
+        Comparison(f"Miss in a full table of {{n}}, by {policy}", "full-miss", ours, n=n, is_optional=n > 10_000)
+        for n in (10_000, 100_000, 1_000_000)
+        for policy, ours in (("expiry", "onceflight"), ("popularity", POPULARITY))
+    ),
+    Comparison("Hit on one key on two threads, against peers with expiry", "replay-one-key", peers=EXPIRING),
+    Comparison("Hit on one key on two threads, against all peers", "replay-one-key"),
+]
 
 EVICTION = [
     Comparison("Slowest insertion of another key during the eviction", "eviction-longest", peers=("moka",)),
@@ -77,12 +95,19 @@ NATIVE_BASELINES = [
 ]
 
 ASYNC_DECORATORS = ("async-lru", "cashews")
+PYTHON_HITS = [
+    ("`@dedupe(key=…)`", "onceflight key=", ("cachetools",)),
+    ("`@dedupe`", "onceflight", ("cachetools",)),
+    ("`@dedupe` on an `async def`", "onceflight async", ASYNC_DECORATORS),
+]
 PYTHON = [
     Comparison("New key with `Table.run`", "python-run"),
     Comparison("New key with `@dedupe(key=…)`", "python-run", "onceflight @dedupe"),
-    Comparison("Cached result with `@dedupe(key=…)`", "python-hit", "onceflight key=", ("cachetools",)),
-    Comparison("Cached result with `@dedupe`", "python-hit", "onceflight", ("cachetools",)),
-    Comparison("Cached result with `@dedupe` on an `async def`", "python-hit", "onceflight async", ASYNC_DECORATORS),
+    *(
+        Comparison(f"Cached result with {decorator}, {{n}} keys", "python-hit", ours, peers, n=n)
+        for decorator, ours, peers in PYTHON_HITS
+        for n in (1_000, 100_000)
+    ),
     Comparison("Waking 512 threads, per thread", "python-wake"),
     Comparison("New key with Redis", "python-redis-flight"),
     Comparison("Cached result with Redis", "python-redis-replay"),
@@ -104,7 +129,8 @@ JOB = Comparison("A job with the default store", "job", "sqlite", ("flock",))
 SECTIONS = {
     "A stampede": STAMPEDE,
     "Rust": RUST,
-    "Hit ratio of a full table": HIT_RATIO,
+    "Hit ratio of a full table": [*HIT_RATIO, TRACES],
+    "Cost of a cache": CACHE,
     "Expiry and eviction": EVICTION,
     "C and C++": NATIVE,
     "Python": PYTHON,

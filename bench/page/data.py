@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.suite.results import Measurement
+from bench.suite.results import Measurement, Run
 
 NOT_MEASURED = "not measured"
 
 # The full names of the contestants whose name in the raw data is not sufficient.
 NAMES = {
     "onceflight foldhash": "onceflight with foldhash",
+    "onceflight popularity": "onceflight by popularity",
     "quick_cache ttl": "quick_cache with expiry",
     "moka ttl": "moka with expiry",
     "dashmap": "DashMap of OnceLocks",
@@ -39,13 +40,17 @@ EXACT = {" bytes", ""}
 
 
 class Data:
-    """A view of one run that records which measurements were used and which were missing."""
+    """A view of the results that records which measurements were used and which were missing."""
 
-    def __init__(self, run: dict[str, str], measurements: Sequence[Measurement]) -> None:
-        self.run = run
+    def __init__(self, runs: Sequence[Run]) -> None:
+        self.runs = runs
         self.used: list[Measurement] = []
         self.missing: set[str] = set()
-        self._measurements = measurements
+        self._measurements = [found for run in runs for found in run.measurements]
+
+    def used_runs(self) -> list[Run]:
+        parts = {found.part for found in self.used}
+        return [run for run in self.runs if parts.intersection(run.parts)]
 
     def select(
         self, benchmark: str, contestant: str | None = None, threads: int | None = None, n: int | None = None
@@ -65,6 +70,9 @@ class Data:
         if n is None:
             n = self.largest_n(benchmark, threads)
         return next(iter(self.select(benchmark, contestant, threads, n)), None)
+
+    def has(self, benchmark: str, n: int | None) -> bool:
+        return bool(self._matching(benchmark, None, None, n))
 
     def largest_n(self, benchmark: str, threads: int | None = None) -> int:
         return max((found.n for found in self._matching(benchmark, None, threads, None)), default=0)
@@ -109,7 +117,7 @@ def cost(found: Measurement) -> float:
     """Converts a median to a figure for which lower is better: a rate to a time, and a hit ratio to a miss ratio."""
     if found.unit.endswith("/s"):
         return 1 / found.median
-    return 100 - found.median if found.benchmark == "hit-ratio" else found.median
+    return 100 - found.median if found.benchmark.startswith("hit-ratio") else found.median
 
 
 def ratio(ours: Measurement | None, other: Measurement | None) -> str:

@@ -20,6 +20,7 @@ matplotlib.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "onceflight"
 STYLES = {
     "onceflight": ("#0072b2", "o"),
     "onceflight foldhash": ("#56b4e9", "s"),
+    "onceflight popularity": ("#56b4e9", "s"),
     "quick_cache": ("#d55e00", "^"),
     "quick_cache ttl": ("#e69f00", "v"),
     "dashmap": ("#009e73", "D"),
@@ -100,7 +101,7 @@ def growth(figure: Any, data: Data) -> None:
 def hit_ratio(figure: Any, data: Data) -> None:
     axes = figure.subplots()
     labels = ("", "Capacity in results (log scale)", "Hit ratio in % (higher is better)")
-    lines(axes, data, "hit-ratio", ["onceflight", "quick_cache", "moka"], labels)
+    lines(axes, data, "hit-ratio", ["onceflight", "onceflight popularity", "quick_cache", "moka"], labels)
     axes.set_ylim(0, 100)
     legend(figure)
 

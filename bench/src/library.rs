@@ -35,6 +35,17 @@ impl<K: Key> RustTable<K, onceflight::RandomState> {
     pub fn bounded(ttl: Duration, capacity: usize) -> Self {
         Self { table: builder(Retention::For(ttl)).max_completed(capacity).build() }
     }
+
+    /// Like `bounded`, with `evict_by_popularity`.
+    pub fn by_popularity(ttl: Duration, capacity: usize) -> Self {
+        let builder = builder(Retention::For(ttl)).max_completed(capacity);
+        Self { table: builder.evict_by_popularity().build() }
+    }
+
+    /// Creates a table whose results stay cached as stale for a second TTL.
+    pub fn with_stale_for(ttl: Duration) -> Self {
+        Self { table: builder(Retention::For(ttl)).stale_for(ttl).build() }
+    }
 }
 
 impl<K: Key> RustTable<K, foldhash::fast::RandomState> {

@@ -6,6 +6,7 @@ mod contestant;
 mod cycle;
 mod eviction;
 mod expiry;
+mod full_table;
 mod growth;
 mod guard;
 mod heap;
@@ -31,6 +32,7 @@ mod threads;
 mod wake;
 mod workers;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -43,7 +45,7 @@ use report::Report;
 static HEAP: heap::Counting = heap::Counting;
 
 const HELP: &str = "\
-bench [--rounds N] [--quick] [--huge] [--record] [--json FILE] BENCHMARK...
+bench [--rounds N] [--quick] [--huge] [--record] [--json FILE] [--traces FOLDER] BENCHMARK...
 
 Measures onceflight and its peers in interleaved rounds. The benchmarks are:
   stampede      backend calls and latency when up to 512 threads request one key
@@ -53,6 +55,10 @@ Measures onceflight and its peers in interleaved rounds. The benchmarks are:
   zipf          replays of a million cached results, with Zipf-distributed keys
   size          replays through the C ABI, by the size of the response
   hit-ratio     the hit ratio of a full table, with Zipf-distributed keys
+  traces        the hit ratio of a full table, on the traces of --traces
+  full-miss     misses in a full table, each of which evicts a result
+  stale-hit     replays of fresh results, with and without stale_for
+  hot-key       replays of a single key on two threads
   wake          the time from complete until the last of 64 or 512 followers wakes
   load          throughput of 64 threads with Zipf-distributed keys and 50 us of work
   memory        heap bytes per cached result and per key in flight
@@ -78,6 +84,7 @@ Options:
   --huge        adds 10 million keys to growth, as memory allows, and 4,096 followers to wake
   --record      makes guard rewrite ratios.txt
   --json FILE   appends one JSON line per measurement
+  --traces FOLDER  reads traces from the folder's *.u32 files, arrays of little-endian keys
 ";
 
 type Benchmark = fn(&Plan, &mut Report);
@@ -89,7 +96,11 @@ const BENCHMARKS: &[(&str, Benchmark)] = &[
     ("replay", replay::hot),
     ("zipf", replay::zipf),
     ("size", replay::size),
-    ("hit-ratio", hit_ratio::run),
+    ("hit-ratio", hit_ratio::zipf),
+    ("traces", hit_ratio::traces),
+    ("full-miss", full_table::run),
+    ("stale-hit", replay::with_stale_for),
+    ("hot-key", replay::single_key),
     ("wake", wake::run),
     ("load", load::run),
     ("memory", memory::run),
@@ -129,7 +140,7 @@ struct Options {
 
 fn parse() -> Result<Options, lexopt::Error> {
     let mut options = Options {
-        plan: Plan { rounds: 0, quick: false, huge: false },
+        plan: Plan { rounds: 0, quick: false, huge: false, traces: Vec::new() },
         json: None,
         benchmarks: Vec::new(),
         guard: false,
@@ -142,6 +153,11 @@ fn parse() -> Result<Options, lexopt::Error> {
             Arg::Long("quick") => options.plan.quick = true,
             Arg::Long("huge") => options.plan.huge = true,
             Arg::Long("json") => options.json = Some(parser.value()?.string()?),
+            Arg::Long("traces") => {
+                let folder = PathBuf::from(parser.value()?);
+                options.plan.traces = hit_ratio::read_traces(&folder)
+                    .map_err(|error| format!("{}: {error}", folder.display()))?;
+            }
             Arg::Long("help") | Arg::Short('h') => {
                 print!("{HELP}");
                 std::process::exit(0);

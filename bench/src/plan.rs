@@ -8,6 +8,8 @@ pub struct Plan {
     pub quick: bool,
     /// Adds the largest sizes, which need much more memory and time.
     pub huge: bool,
+    /// The keys of each recorded trace, in the order of their requests.
+    pub traces: Vec<Vec<u32>>,
 }
 
 impl Plan {

@@ -1,10 +1,10 @@
-//! Replays of cached results: 1,000 hot keys, and a Zipf distribution over a million.
+//! Replays of cached results: one key, 1,000 hot keys, and a Zipf distribution over a million.
 
 use std::time::Duration;
 
 use crate::contestant::{Bench, Entry, RESPONSE, Retention};
 use crate::keys::{Key, Short, Zipf, uniform};
-use crate::library::CTable;
+use crate::library::{CTable, RustTable};
 use crate::peers::{DashMapOfCells, Moka, Once, QuickCache, QuickCacheTtl};
 use crate::plan::{self, Plan};
 use crate::report::{Report, Table};
@@ -33,6 +33,23 @@ pub fn hot(plan: &Plan, report: &mut Report) {
             ("replay-hot", &title, threads, HOT, 20),
         );
     }
+}
+
+/// Two threads replay the same key, so they share its lock and its reference count.
+pub fn single_key(plan: &Plan, report: &mut Report) {
+    let sequences = [1, 2].map(|seed| uniform(1, BATCH, seed));
+    let description = ("replay-one-key", "replay, one key, 2 threads", 2, 1, 20);
+    measure_and_report(plan, report, &filled(entries(1), 1), &sequences, description);
+}
+
+/// Compares replays of fresh results in tables with and without `stale_for`.
+pub fn with_stale_for(plan: &Plan, report: &mut Report) {
+    let entries = vec![
+        Entry::new("onceflight", || RustTable::new(Retention::For(TTL))),
+        Entry::new("onceflight stale_for", || RustTable::with_stale_for(TTL)),
+    ];
+    let description = ("replay-stale-for", "replay with stale_for, 1 thread", 1, HOT, 20);
+    measure_and_report(plan, report, &filled(entries, HOT), &hot_sequences(), description);
 }
 
 /// Returns the key sequences of two threads.

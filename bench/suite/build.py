@@ -14,28 +14,28 @@ import subprocess
 import sys
 from pathlib import Path
 
+from bench.suite.parts import PARTS
 from bench.suite.workspace import LANG, ROOT, TARGET, Workspace
 
-# Maps each required program to its Debian package.
-REQUIRED = {"gcc": "gcc", "g++": "g++", "readelf": "binutils", "nginx": "nginx-light", "wrk": "wrk"}
+# These map each required program to its Debian package.
+COMPILERS = {"gcc": "gcc", "g++": "g++", "readelf": "binutils"}
+PROXY_TOOLS = {"nginx": "nginx-light", "wrk": "wrk"}
 GO_PATH = Path("/usr/share/gocode")
 # Uncommitted changes in these paths alter the measured code.
 SOURCES = ["src", "capi", "include", "python/onceflight", "Cargo.toml", "Cargo.lock"]
 
 
-def run(workspace: Workspace, lib_dir: Path | None) -> None:
-    if missing := [package for program, package in REQUIRED.items() if not shutil.which(program)]:
+def run(workspace: Workspace, names: list[str], lib_dir: Path | None) -> None:
+    """Builds what the named parts need, or what all parts need."""
+    names = names or list(PARTS)
+    rust_parts = [PARTS[name] for name in names if PARTS[name].rust]
+    needs_product = len(rust_parts) < len(names)
+    required = (COMPILERS if needs_product else {}) | (PROXY_TOOLS if "proxy" in names else {})
+    if missing := [package for program, package in required.items() if not shutil.which(program)]:
         sys.exit(f"bench: install these packages first: {' '.join(missing)}")
     profile, cargo = ("debug", ["cargo", "build", "--locked"])
     if not workspace.quick:
         profile, cargo = "release", [*cargo, "--release"]
-    if lib_dir is None:
-        # These are the arguments of `make lib` and `make package`, so that Cargo reuses their results.
-        execute(*cargo, "--package", "onceflight-c", "--no-default-features", "--features", "full")
-        execute(*cargo, "--features", "cli", "--bin", "onceflight")
-        lib_dir = TARGET / profile
-    crate = ["--manifest-path", "bench/Cargo.toml", "--example", "bench", "--features", "stores"]
-    execute(*cargo, *crate, "--target-dir", workspace.cargo_target)
     if not workspace.python.exists():
         execute(sys.executable, "-m", "venv", workspace.python.parents[1])
     execute(
@@ -44,12 +44,24 @@ def run(workspace: Workspace, lib_dir: Path | None) -> None:
 
     built = workspace.built
     shutil.rmtree(built, ignore_errors=True)
-    shutil.copytree(ROOT / "python/onceflight", built / "python/onceflight", ignore=shutil.ignore_patterns("*.pyc"))
-    shutil.copy(lib_dir / "libonceflight.so", built)
-    shutil.copy(lib_dir / "onceflight", built)
-    shutil.copy(workspace.cargo_target / profile / "examples" / "bench", built)
-    compile_native(built)
-    workspace.manifest.write_text(json.dumps(describe(workspace)), encoding="utf-8")
+    built.mkdir(parents=True)
+    if rust_parts:
+        features = ["--features", "stores"] if any(part.needs_servers for part in rust_parts) else []
+        crate = ["--manifest-path", "bench/Cargo.toml", "--example", "bench", *features]
+        execute(*cargo, *crate, "--target-dir", workspace.cargo_target)
+        shutil.copy(workspace.cargo_target / profile / "examples" / "bench", built)
+    if needs_product:
+        # These are the arguments of `make lib` and `make package`, so that Cargo reuses their results.
+        if lib_dir is None:
+            execute(*cargo, "--package", "onceflight-c", "--no-default-features", "--features", "full")
+        shutil.copy((lib_dir or TARGET / profile) / "libonceflight.so", built)
+        if "job" in names or "proxy" in names:
+            if lib_dir is None:
+                execute(*cargo, "--features", "cli", "--bin", "onceflight")
+            shutil.copy((lib_dir or TARGET / profile) / "onceflight", built)
+        shutil.copytree(ROOT / "python/onceflight", built / "python/onceflight", ignore=shutil.ignore_patterns("*.pyc"))
+        compile_native(built)
+    workspace.manifest.write_text(json.dumps(describe(workspace) | {"parts": " ".join(names)}), encoding="utf-8")
 
 
 def compile_native(built: Path) -> None:
@@ -70,11 +82,11 @@ def compile_native(built: Path) -> None:
 
 
 def describe(workspace: Workspace) -> dict[str, str]:
-    """Identifies the build. Results are only combined if their `digest` is equal."""
+    """Identifies the build. The results of a part are only combined if their `digest` is equal."""
     built = workspace.built
     digest = hashlib.sha256()
-    product = [built / "libonceflight.so", built / "onceflight", *built.rglob("*.py"), *ROOT.glob("include/*.h*")]
-    for path in sorted(product):
+    programs = [built / name for name in ("libonceflight.so", "onceflight", "bench") if (built / name).exists()]
+    for path in sorted([*programs, *built.rglob("*.py"), *ROOT.glob("include/*.h*")]):
         digest.update(path.read_bytes())
     modified = " with uncommitted changes" if output_of("git", "status", "--porcelain", *SOURCES) else ""
     return {

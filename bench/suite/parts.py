@@ -12,6 +12,7 @@ import platform
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -27,10 +28,11 @@ class Part(NamedTuple):
     needs_servers: bool = False
 
 
-# A part may also use the time that earlier parts have left. The budgets add up to less than 12 minutes.
+# A part may also use the time that earlier parts have left. The budgets add up to less than 13 minutes.
 PARTS = {
     "stampede": Part(50, "stampede"),
-    "capacity": Part(50, "hit-ratio memory"),
+    "capacity": Part(35, "memory"),
+    "cache": Part(90, "hit-ratio full-miss stale-hit hot-key traces"),
     "rust": Part(50, "cycle threads replay wake"),
     "native": Part(35),
     "growth": Part(65, "growth"),
@@ -48,8 +50,15 @@ SHUTDOWN_TIMEOUT = 10
 
 
 def measure(workspace: Workspace, names: list[str]) -> bool:
-    """Measures the named parts, or all parts from scratch, and writes the raw data. Returns `False` on any failure."""
+    """Measures the named parts, or all parts from scratch, and writes the raw data. Returns `False` on any failure.
+
+    The other parts keep their earlier results, together with the description of their build and machine.
+    """
     build = json.loads(workspace.manifest.read_text(encoding="utf-8"))
+    built_parts = build.pop("parts").split()
+    if unbuilt := [name for name in names or PARTS if name not in built_parts]:
+        sys.exit(f"bench: the last build lacks {', '.join(unbuilt)}; run `{workspace.command('build', *names)}` first")
+    earlier = results.read(workspace.data) if names else []
     directory = workspace.directory / "results" / build["digest"]
     if not names:
         shutil.rmtree(directory, ignore_errors=True)
@@ -70,7 +79,7 @@ def measure(workspace: Workspace, names: list[str]) -> bool:
         if problem:
             failed.append(name)
         everything = [found for part in PARTS for found in results.read_part(directory / f"{part}.jsonl")]
-        results.write(workspace.data, run, everything)
+        results.write(workspace.data, results.replace_parts(earlier, results.Run(run, everything)))
     print(f"{'total':12}{time.monotonic() - start:4.0f} s  The logs are in {directory}")
     if failed:
         print(f"To measure the failed parts again: {workspace.command('measure', *failed)}")
@@ -87,7 +96,8 @@ def command_of(workspace: Workspace, name: str, path: Path) -> list[str]:
     part = PARTS[name]
     if part.rust:
         rounds = ["--rounds", "1"] if workspace.quick else []
-        command = [str(workspace.built / "bench"), *rounds, "--json", str(path), *part.rust.split()]
+        traces = ["--traces", str(workspace.traces)] if workspace.traces and "traces" in part.rust else []
+        command = [str(workspace.built / "bench"), *rounds, *traces, "--json", str(path), *part.rust.split()]
     else:
         command = [str(workspace.python), "-m", "bench.suite.driver", name, str(path)]
     servers = ["scripts/servers.sh", "run"] if part.needs_servers else []

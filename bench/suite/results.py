@@ -1,10 +1,10 @@
-"""The raw data: one JSON line for each measurement, after one line that describes the machine and the build."""
+"""The raw data: one JSON line for each measurement, after a line that describes its machine and its build."""
 
 from __future__ import annotations
 
 import json
 import statistics
-from collections.abc import Iterable
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -44,12 +44,41 @@ def read_part(path: Path) -> list[Measurement]:
     return list(latest.values())
 
 
-def write(path: Path, run: dict[str, str], measurements: Iterable[Measurement]) -> None:
+class Run(NamedTuple):
+    """The measurements of one build on one machine."""
+
+    description: dict[str, str]
+    measurements: list[Measurement]
+
+    @property
+    def parts(self) -> list[str]:
+        return list(dict.fromkeys(found.part for found in self.measurements))
+
+
+def replace_parts(earlier: Sequence[Run], latest: Run) -> list[Run]:
+    """Returns the earlier runs without the parts that `latest` has measured, followed by `latest`."""
+    replaced = latest.parts
+    remaining = [
+        run._replace(measurements=[found for found in run.measurements if found.part not in replaced])
+        for run in earlier
+    ]
+    return [run for run in [*remaining, latest] if run.measurements]
+
+
+def write(path: Path, runs: Sequence[Run]) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
-    lines = [json.dumps(run), *(measurement.to_json() for measurement in measurements)]
-    path.write_text("\n".join(lines) + "\n", encoding="utf-8")
+    lines = []
+    for run in runs:
+        lines += [json.dumps(run.description), *(found.to_json() for found in run.measurements)]
+    path.write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
 
 
-def read(path: Path) -> tuple[dict[str, str], list[Measurement]]:
-    run, *lines = (json.loads(line) for line in path.read_text(encoding="utf-8").splitlines())
-    return run, [Measurement(**line) for line in lines]
+def read(path: Path) -> list[Run]:
+    runs: list[Run] = []
+    for line in path.read_text(encoding="utf-8").splitlines() if path.exists() else []:
+        fields = json.loads(line)
+        if "digest" in fields:
+            runs.append(Run(fields, []))
+        else:
+            runs[-1].measurements.append(Measurement(**fields))
+    return runs

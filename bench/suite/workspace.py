@@ -13,8 +13,9 @@ TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 class Workspace:
     """A quick run has directories of its own, so that its meaningless figures never reach the manual."""
 
-    def __init__(self, quick: bool) -> None:
+    def __init__(self, quick: bool, traces: Path | None = None) -> None:
         self.quick = quick
+        self.traces = traces.resolve() if traces else None
         self.flags = ["--quick"] if quick else []
         self.cargo_target = TARGET / "bench"
         self.python = self.cargo_target / "venv" / "bin" / "python"
