@@ -2,11 +2,12 @@
 
 import functools
 import threading
+import time
 import unittest
-from types import SimpleNamespace
 from typing import Annotated
 from unittest import mock
 
+from databases import needs_postgres
 from fastapi import APIRouter, Depends, Header, HTTPException, Request
 from fastapi.testclient import TestClient
 from fastapi_app import Case, Item, Order, User
@@ -21,7 +22,10 @@ from onceflight.fastapi import once, provider_key
 
 from capi import PATIENCE, Thread
 
-STOPPED_CLOCK = SimpleNamespace(time=lambda: 0)
+
+def wrong_clock(seconds):
+    correct = time.time
+    return mock.patch.object(time, "time", lambda: correct() + seconds)
 
 
 class Clinic(Case):
@@ -224,10 +228,30 @@ class Locks(Clinic):
             self.assertTrue(has_waited.wait(PATIENCE))
 
         self.at_the_bank = open_second_tab
-        with mock.patch.object(Work, "claim", observed_claim), mock.patch.object(attempts, "time", STOPPED_CLOCK):
+        with mock.patch.object(Work, "claim", observed_claim), mock.patch.object(Records, "now", lambda _: 0):
             self.assertEqual(self.book("2").status_code, 200)
             response = tabs[0].result()
         self.assert_second_tab_is_rejected(response)
+
+    @needs_postgres
+    def test_a_tab_is_rejected_although_the_holders_clock_is_behind(self):
+        self.use_postgres()
+        self.serve_payment("order {slot}")
+
+        def pay_on_another_server():
+            with wrong_clock(-3600):
+                return self.book("2")
+
+        self.after_check = lambda: self.overtake_once(pay_on_another_server)
+        self.assert_second_tab_is_rejected(self.book())
+
+    @needs_postgres
+    def test_a_request_is_accepted_although_the_previous_holders_clock_is_ahead(self):
+        self.use_postgres()
+        self.serve(check=lambda: None, lock="slot {slot}", repeatable=True)
+        with wrong_clock(leases.LEASE):
+            self.assertEqual(self.book("1").status_code, 201)
+        self.assertEqual(self.book("2").status_code, 201)
 
     def test_a_check_just_before_the_holders_commit_is_not_trusted(self):
         self.serve_payment("order {slot}")

@@ -13,7 +13,7 @@ The scope ``ATTEMPTS`` has two kinds of row:
 | the SHA-256 of the lock or key, in hex | the count, a *version* and a *release time*, separated by spaces |
 
 The version is random, and changes with each commit. The release time is the Unix time at which the last view gave up
-the lock. Release 0.1.1 neither writes nor reads it.
+the lock, by the database's clock. Release 0.1.1 neither writes nor reads it.
 """
 
 from __future__ import annotations
@@ -45,6 +45,10 @@ class Attempts:
     """The row as ``load`` found it."""
     is_key_used = False
     """Whether the view has asked for the provider key."""
+    checked_at: Optional[float] = None
+    """The ``time.monotonic`` value at which the request began to validate data, if it did so without the lock."""
+    is_overtaken = False
+    """Whether ``load`` found that another view gave up the lock after ``checked_at``."""
 
     def __init__(self, subject: Name, ttl: Optional[float] = None) -> None:
         digest = hashlib.sha256(subject.scope + b"\n" + subject.key).hexdigest()
@@ -61,6 +65,21 @@ class Attempts:
             # create the salt at once, the first one therefore wins.
             records.put_row(SALT, lead, os.urandom(16))
         self._salt = salt
+        # A slow reply can only cause a false alarm, so a second reading of the clock has to confirm the first.
+        self.is_overtaken = self._was_released_after_checks(records) and self._was_released_after_checks(records)
+
+    def _was_released_after_checks(self, records: Records) -> bool:
+        """Compares two times by the database's clock, because the clocks of two workers may differ.
+
+        A release time far in the future is ignored, so that a clock that was set back can't make the lock unusable.
+        """
+        fields = (self.stored or b"").split()
+        if self.checked_at is None or len(fields) < 3:
+            return False
+        now = records.now()
+        # The age is measured after the query, so that the checks never appear more recent than they are.
+        age = time.monotonic() - self.checked_at
+        return now - age < float(fields[2]) < now + 2 * leases.LEASE
 
     @property
     def _count(self) -> int:
@@ -78,14 +97,6 @@ class Attempts:
         """Returns whether no commit separates ``row`` from the row that ``load`` found."""
         return _count_and_version(row) == _count_and_version(self.stored)
 
-    def was_released_after(self, instant: float) -> bool:
-        """Returns whether a view gave up the lock after this Unix time.
-
-        A release time far in the future is ignored, so that a wrong clock can't make the lock unusable.
-        """
-        fields = (self.stored or b"").split()
-        return len(fields) > 2 and instant < float(fields[2]) < time.time() + 2 * leases.LEASE
-
     def save(self, records: Records, lead: SqlLead, *, is_finished: bool, held_for: float = 0) -> None:
         """Writes the count. The write is not an increment, so repeating the call doesn't count an attempt twice.
 
@@ -99,7 +110,7 @@ class Attempts:
             self._write(records, lead, _count_and_version(row), 0)
 
     def _write(self, records: Records, lead: SqlLead, count_and_version: bytes, held_for: float) -> None:
-        body = b"%s %.6f" % (count_and_version, time.time() + held_for)
+        body = b"%s %.6f" % (count_and_version, records.now() + held_for)
         records.put_row(self._name, lead._replace(token=SHARED_TOKEN), body, self._ttl)
 
 

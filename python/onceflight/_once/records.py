@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ctypes
 import math
+import time
 from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple, Union
 
 from .._http.rules import KEEP, MAY_HAVE_HAPPENED, NOTHING_HAPPENED, Verdict
@@ -83,6 +84,8 @@ _POSTGRES_ISOLATION = (
     "SELECT current_setting('transaction_isolation'), set_config('idle_in_transaction_session_timeout', '10s', true)"
 )
 _MYSQL_ISOLATION = "SHOW VARIABLES WHERE variable_name IN ('innodb_snapshot_isolation', 'tx_isolation')"
+_POSTGRES_MICROSECONDS = "SELECT CAST(extract(epoch FROM clock_timestamp()) * 1000000 AS bigint)"
+_MYSQL_MICROSECONDS = "SELECT timestampdiff(microsecond, '1970-01-01', utc_timestamp(6))"
 
 
 def check_dialect(dialect: str) -> str:
@@ -170,6 +173,14 @@ class Records:
         assert not isinstance(rows, int), "both queries return rows"
         settings = {str(value).upper().replace("-", " ") for row in rows for value in row}
         return "READ COMMITTED" in settings or self.dialect in MYSQL and "ON" not in settings
+
+    def now(self) -> float:
+        """Returns the Unix time by the database's clock, which is the only clock that all workers share."""
+        if self.dialect == "sqlite":
+            return time.time()
+        rows = self.execute(_MYSQL_MICROSECONDS if self.dialect in MYSQL else _POSTGRES_MICROSECONDS, {})
+        assert not isinstance(rows, int), "both queries return rows"
+        return int(rows[0][0]) / 1e6
 
     def recover(self, expired: ExpiredLead) -> Optional[int]:
         """Resolves an expired lead from its mark. Returns IN_PROGRESS, UNKNOWN, or None if the claim can be retried."""

@@ -32,9 +32,6 @@ class SessionWork(Work):
     # SQLite's `data_version` before the claim. It is set only if the view's dependencies held the write lock.
     _data_version: Optional[int] = None
 
-    checked_at: Optional[float] = None
-    """The Unix time at which dependencies began to validate data, if any did so before the lock was acquired."""
-
     def __init__(
         self, request: NamedRequest, policy: Policy, database: SqlalchemyDatabase, session: Optional[Session]
     ) -> None:
@@ -92,9 +89,9 @@ class SessionWork(Work):
         Times are compared instead of the lock's versions, because the database and the lock's name may be unknown until
         all dependencies have run. A request that had to wait needs no clock to know the answer.
         """
-        if self.checked_at is None or self.attempts is None:
+        if self.attempts is None or self.attempts.checked_at is None:
             return False
-        return self.has_waited_for_lock or self.attempts.was_released_after(self.checked_at)
+        return self.has_waited_for_lock or self.attempts.is_overtaken
 
     def _has_outdated_snapshot(self) -> bool:
         """Returns whether the session's snapshot is older than the lock's latest commit.

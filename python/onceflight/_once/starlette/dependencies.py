@@ -54,7 +54,7 @@ def with_hook(view: Callable[..., Any], policy: Policy, signature: Signature, us
         return signature
 
     async def before_checks(request: Request) -> None:
-        request.scope[CHECKED_AT] = time.time()
+        request.scope[CHECKED_AT] = time.monotonic()
         if requirement_of(request.method) != OFF:
             await capture(request, policy)
 

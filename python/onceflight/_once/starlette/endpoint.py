@@ -95,7 +95,8 @@ async def _run(
     except Refused as refused:
         return response_of(refused.answer)
     work = SessionWork(named, policy, SqlalchemyDatabase(bind, running_loop()), session)
-    work.checked_at = request.scope.get(CHECKED_AT)
+    if lock is not None and work.attempts is not None:
+        work.attempts.checked_at = request.scope.get(CHECKED_AT)
     try:
         returned = await exchange.run(work, call, is_async=is_async)
     except NothingHappened as error:
