@@ -68,8 +68,8 @@ pub unsafe extern "C" fn onceflight_stale(
 ///
 /// `guard` is 0, or a lead that you obtained with ONCEFLIGHT_GUARD before you computed the
 /// response. If the key has been forgotten since then, the response may be outdated, and this call
-/// does not store it. Any response from before the guard is then gone too. You must still settle
-/// the guard's lead.
+/// does not store it. Any response from before the guard is then gone too, unless the table
+/// runs work at most once. You must still settle the guard's lead.
 ///
 /// @retval ONCEFLIGHT_E_STALE The guard has ended, and the response was not stored.
 /// @retval ONCEFLIGHT_E_TOO_LARGE The response exceeds a limit of the table or of the store.

@@ -75,7 +75,7 @@ impl StoreTable {
     /// Stores a response with the request's options, after waiting for any running work.
     ///
     /// Returns `Stale` if the lead with the ID `guard` has ended. The key then has no response from
-    /// before that guard was granted.
+    /// before that guard was granted, unless the request has `at_most_once`.
     pub fn replace(
         self: &Arc<Self>,
         request: ClaimRequest,
@@ -83,6 +83,9 @@ impl StoreTable {
         response: &Response,
     ) -> Result<(), Error> {
         let key = Arc::clone(&request.key);
+        // A guard can also end without a `forget`, for example through a takeover. Removing the
+        // response would then make the next caller repeat the work.
+        let may_repeat_work = !request.at_most_once;
         let result = self.claim_and_complete(request, guard, response);
         let is_stale = match &result {
             Ok(()) => false,
@@ -91,7 +94,7 @@ impl StoreTable {
             Err(_) => return result,
         };
         let baseline = guard.and_then(|guard| self.baselines.take(guard));
-        if is_stale && let Some(baseline) = baseline {
+        if let Some(baseline) = baseline.filter(|_| is_stale && may_repeat_work) {
             self.remove_old_response(&key, &baseline)?;
         }
         result

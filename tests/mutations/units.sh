@@ -74,6 +74,9 @@ mutate expiry-bounds-lost-on-resize table::slab::tests::expired_responses_are_fo
 # A replacement that loses to a `forget`.
 mutate old-response-outlives-its-replacement \
     idempotency::replace::tests::stale_replacement_removes_the_response_that_a_slow_forget_has_not_reached src/idempotency/replace.rs \
-    's/if is_stale &&/if false \&\& is_stale \&\&/'
+    's/\| is_stale &&/| false \&\& is_stale \&\&/'
+mutate lost-guard-repeats-at-most-once-work \
+    idempotency::replace::tests::stale_replacement_keeps_the_response_of_work_that_runs_at_most_once src/idempotency/replace.rs \
+    's/may_repeat_work = !request\.at_most_once/may_repeat_work = true/'
 mutate replacement-discards-a-later-response idempotency::replace::tests::stale_replacement_spares_a_response_from_after_the_forget \
     src/idempotency/replace.rs 's/record\.epoch == epoch/record.epoch >= epoch/'
