@@ -11,6 +11,7 @@
 # make test      every test that a change must pass; installs what is missing, and runs private servers
 # make sanitize  ThreadSanitizer, AddressSanitizer, and the bounds of instructions and allocations
 # make verify    the same, and the mutation tests whose source or test differs from BASE (HEAD~1)
+# make platforms the tests for Windows (under Wine), musl and ARM64 (under QEMU), and a build for macOS; installs its toolchains
 # make nightly   everything else but a soak: an hour or two
 # make soak      all mutation tests, and the long random runs; scripts/suites.py says how much of each
 # make clean     everything that was built
@@ -74,4 +75,4 @@ clean:
 	$(CARGO) clean
 	rm -rf python/dist
 
-.PHONY: help lib install notices header docs bench wheel package dist test sanitize verify nightly soak clean
+.PHONY: help lib install notices header docs bench wheel package dist test sanitize verify platforms nightly soak clean

@@ -29,16 +29,25 @@ else
     need pgbouncer test -x /usr/sbin/pgbouncer
     need libmariadb-dev pkg-config --exists libmariadb
     need mariadb-server-core test -x /usr/sbin/mariadbd # mariadb-server would also install a service.
-    [[ $suite == test ]] || programs valgrind llvm-symbolizer=llvm
+    [[ $suite == @(test|platforms) ]] || programs valgrind llvm-symbolizer=llvm
 fi
 if [[ $suite == nightly ]]; then
-    # These are a browser, the languages in examples/, and the tools for other platforms.
+    # These are a browser, the languages in examples/, and the tools that build and test the files of `make dist`.
     programs chromium node=nodejs npm go=golang-go ruby javac=default-jdk-headless php=php-cli mcs=mono-mcs mono=mono-runtime luajit \
-        musl-gcc=musl-tools aarch64-linux-gnu-g++=g++-aarch64-linux-gnu qemu-aarch64=qemu-user qemu-aarch64-static=qemu-user-static \
+        aarch64-linux-gnu-gcc=gcc-aarch64-linux-gnu qemu-aarch64-static=qemu-user-static \
         debootstrap dpkg-architecture=dpkg-dev ip=iproute2 systemd-analyze=systemd cron
     for driver in sqlite3:sqlite mysql:mysql pgsql:pgsql; do need "php-${driver%:*}" php --ri "pdo_${driver#*:}"; done
     need libjna-java test -e /usr/share/java/jna.jar
     need golang-golang-x-sync-dev test -d /usr/share/gocode/src/golang.org/x/sync
+fi
+if [[ $suite == platforms ]]; then
+    programs x86_64-w64-mingw32-g++-posix=g++-mingw-w64-x86-64-posix musl-gcc=musl-tools aarch64-linux-gnu-g++=g++-aarch64-linux-gnu \
+        qemu-aarch64=qemu-user busybox llvm-objdump=llvm xz=xz-utils
+    need wine64 test -x /usr/lib/wine/wine64
+    need wine test -x /usr/lib/wine/wineserver
+    for library in libffi-dev:libffi_pic zlib1g-dev:libz libsqlite3-dev:libsqlite3; do
+        need "${library%:*}" test -e "/usr/lib/x86_64-linux-gnu/${library#*:}.a"
+    done
 fi
 
 as_root() { if ((EUID == 0)); then "$@"; else sudo "$@"; fi; }
@@ -65,6 +74,9 @@ if ((${#missing[@]})); then
     command -v apt-get >/dev/null || { echo "setup: apt-get was not found; install the equivalent packages yourself" >&2 && exit 1; }
     install_packages "${missing[@]}"
 fi
+
+# scripts/platforms/toolchains.sh installs its own Rust and Python packages.
+[[ $suite != platforms ]] || exit 0
 
 # The version isn't checked here, because Cargo reports a toolchain that is too old.
 command -v cargo >/dev/null || { echo "setup: cargo was not found; install Rust (https://rustup.rs)" >&2 && exit 1; }

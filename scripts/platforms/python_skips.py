@@ -1,0 +1,55 @@
+"""A pytest plugin that skips, by name, the tests that the current platform cannot run."""
+
+from __future__ import annotations
+
+import sys
+from fnmatch import fnmatchcase
+
+import pytest
+
+# Each entry has a reason, and patterns for FILE::TEST. The patterns ignore the test's class.
+EVERYWHERE = {
+    "needs a package with native code": """
+        flask_cases::test_an_unreachable_database_is_reported_as_unavailable
+        test_keys::test_framework_values_are_keys
+    """,
+}
+WINDOWS = {
+    "calls fork": """
+        *::test*_fork*
+        test_capi::test_a_child_is_told_and_opens_its_own
+        test_capi_batches::test_freeing_a_batch_blocks_only_the_keys_that_it_returned
+        test_event_log::test_exit_waits_for_an_event_that_is_being_logged
+    """,
+    "uses signals": """
+        test_run::test_a_time_limit_ends_the_work_of_its_caller_alone
+    """,
+    "calls another Unix function": """
+        test_aio::test_many_tasks_one_execution
+        test_capi_queue::test_a_freed_queue_passes_its_offers_on
+        test_capi_queue::test_close_is_an_event_too
+        test_capi_queue::test_the_descriptor_tells_of_an_outcome
+        test_capi_queue::test_timeout_0_is_told_at_once_and_others_by_event
+        test_capi_without_structs::test_library_stays_loaded_after_dlclose
+        test_sessions::test_memory_is_given_back
+    """,
+    "removes an open file": """
+        flask_cases::test_an_app_without_sqlalchemy_can_use_a_database_url
+        test_capi::test_a_table_over_a_store_drops_no_response_but_by_its_key
+    """,
+    "needs a boot ID": """
+        test_once::test_a_clock_change_expires_no_response
+    """,
+    "needs a thread switch interval of less than a millisecond": """
+        test_settling::test_two_threads_settle_one_lead
+    """,
+}
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    skips = {**EVERYWHERE, **(WINDOWS if sys.platform == "win32" else {})}
+    for item in items:
+        name = f"{item.path.stem}::{item.name}"
+        for reason, patterns in skips.items():
+            if any(fnmatchcase(name, pattern) for pattern in patterns.split()):
+                item.add_marker(pytest.mark.skip(reason=reason))

@@ -1,0 +1,48 @@
+"""Runs the portable Python tests with the current interpreter: python_tests.py [NAME...]
+
+A NAME is that of a file in ffi-tests/python, without its suffix. The library is $ONCEFLIGHT_LIBRARY, or else the one
+that `cargo build --package onceflight-c` has built. The interpreter needs the packages in packages.txt.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parent.parent
+LIBRARY = {"darwin": "libonceflight.dylib", "win32": "onceflight.dll"}.get(sys.platform, "libonceflight.so")
+
+# The other files need web servers, a browser, Linux, or packages with native code.
+PORTABLE = """
+    django_cases flask_cases flask_payment_cases test_aio test_asgi test_cache test_capi test_capi_batches
+    test_capi_http test_capi_http_classify test_capi_misuse test_capi_queue test_capi_replace test_capi_sessions
+    test_capi_settling test_capi_sql_steps test_capi_without_structs test_copies test_dedupe test_default_key
+    test_durations test_event_log test_fast_path test_foreground_generators test_generators test_http_options
+    test_keys test_locks test_nothing_happened test_once test_pages test_platform_parts test_process test_refresh
+    test_run test_run_many test_sessions test_settling test_sqlite_wal test_stale test_store test_store_aio
+    test_store_records test_table test_typed_json test_unique_keys test_unshareable_results test_waits test_wsgi
+""".split()
+
+
+def main() -> int:
+    # The servers' tests would triple the duration, and the contract's scenarios cover the servers.
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("ONCEFLIGHT_TEST_")}
+    environment.setdefault("ONCEFLIGHT_LIBRARY", str(ROOT / "target" / "debug" / LIBRARY))
+    environment["PYTHONPATH"] = os.pathsep.join(filter(None, [str(HERE), os.environ.get("PYTHONPATH")]))
+    environment["ONCEFLIGHT_TEST_WSGI_PYTHON"] = sys.executable
+    environment["COLUMNS"] = "200"
+    pytest = [sys.executable, "-m", "pytest", "-p", "python_skips", "-q", "-rsfE", "--no-fold-skipped", "--tb=short"]
+    failed = False
+    # Each file has its own process, because many tests change global state.
+    for name in sys.argv[1:] or PORTABLE:
+        print(name, flush=True)
+        result = subprocess.run([*pytest, f"ffi-tests/python/{name}.py"], cwd=ROOT, env=environment)
+        failed |= result.returncode != 0
+    return int(failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,123 @@
+#!/usr/bin/env bash
+# Installs the toolchains of the platform tests into target/platforms, from conda-forge, PyPI and Debian's sources.
+# `scripts/setup.sh platforms` installs the Debian packages that this script needs. Finished parts are not repeated.
+set -euo pipefail
+# shellcheck source=scripts/platforms/environment.sh
+. "$(dirname "$0")/environment.sh"
+rust_version=1.94.0
+
+command -v micromamba >/dev/null ||
+    { echo "toolchains: micromamba was not found; install it (https://mamba.readthedocs.io)" >&2 && exit 1; }
+
+conda_create() { # PREFIX ARGUMENT...
+    rm -rf "$1"
+    micromamba create --quiet --yes --prefix "$1" --override-channels --channel conda-forge "${@:2}"
+}
+
+# write_program NAME COMMAND creates a program that appends its arguments to the command.
+write_program() {
+    printf '#!/bin/sh\nexec %s "$@"\n' "$2" >"$platforms/bin/$1"
+    chmod +x "$platforms/bin/$1"
+}
+
+install_rust() {
+    local targets=(x86_64-unknown-linux-gnu aarch64-unknown-linux-gnu aarch64-apple-darwin x86_64-pc-windows-msvc)
+    local packages=(rust rust-src "${targets[@]/#/rust-std-}")
+    conda_create "$platforms/rust" --no-deps "${packages[@]/%/=$rust_version}"
+}
+
+# conda-forge has no standard library for MinGW or musl, so this function builds it from source, without optimisation.
+install_std() { # TRIPLE
+    local libraries=$platforms/rust/lib/rustlib/$1/lib crate=$work/$1 object
+    mkdir -p "$crate" "$libraries"
+    touch "$crate/lib.rs"
+    printf '[package]\nname = "empty"\nedition = "2024"\n[lib]\npath = "lib.rs"\n[workspace]\n' >"$crate/Cargo.toml"
+    RUSTC_BOOTSTRAP=1 CARGO_PROFILE_RELEASE_OPT_LEVEL=0 "$platforms/rust/bin/cargo" build --release --target "$1" \
+        --manifest-path "$crate/Cargo.toml" --target-dir "$crate/target" -Zbuild-std=std,test,panic_unwind,panic_abort
+    rm "$crate/target/$1"/release/deps/libempty-*
+    cp "$crate/target/$1"/release/deps/*.{rlib,rmeta} "$libraries"
+    [[ $1 == *-windows-gnu ]] || return 0
+    for object in rsbegin rsend; do
+        RUSTC_BOOTSTRAP=1 rustc --target "$1" --emit=obj -o "$libraries/$object.o" \
+            "$platforms/rust/lib/rustlib/src/rust/library/rtstartup/$object.rs"
+    done
+}
+
+# Wine 8 lacks functions that pip needs with Python 3.12.
+install_windows_python() {
+    CONDA_OVERRIDE_WIN=10 conda_create "$platforms/windows-python" --platform win-64 python=3.11 pip
+}
+
+install_wine_prefix() {
+    start_wine
+    /usr/lib/wine/wine64 winecfg -v win10
+    x86_64-w64-mingw32-gcc-posix -shared -O1 scripts/platforms/process_prng.c -ladvapi32 \
+        -o "$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll"
+}
+
+# No registry has a Python for musl, so this function builds one. It links Debian's static libffi, zlib and SQLite.
+install_musl_python() (
+    cd "$work"
+    mkdir -p apt/lists/partial include lib
+    # A private list of sources leaves the system's configuration unchanged.
+    # shellcheck disable=SC2016 # apt expands these variables.
+    apt-get indextargets --format 'deb-src $(REPO_URI) $(RELEASE) main' 'Origin: Debian' 'Component: main' | sort -u >apt/sources.list
+    apt=(apt-get -qq -o Dir::Etc::SourceList="$work/apt/sources.list" -o Dir::Etc::SourceParts=- -o Dir::Cache="$work/apt"
+        -o Dir::State::Lists="$work/apt/lists" -o APT::Sandbox::User="$(id -un)")
+    "${apt[@]}" update
+    "${apt[@]}" source --download-only --tar-only python3.11
+    tar -xf python3.11_*.orig.tar.?z --strip-components 1
+
+    multiarch=x86_64-linux-gnu
+    cp /usr/include/{zlib,zconf,sqlite3}.h /usr/include/$multiarch/ffi{,target}.h include
+    cp /usr/lib/$multiarch/lib{z,sqlite3}.a lib
+    cp /usr/lib/$multiarch/libffi_pic.a lib/libffi.a
+    musl-gcc -fPIC -c "$root/scripts/platforms/glibc_functions.c" -o lib/glibc_functions.o
+
+    # Python's build would otherwise take musl-gcc for a glibc compiler, and search glibc's directories.
+    # shellcheck disable=SC2016 # The pattern matches a dollar sign.
+    sed -i 's/x86_64-linux-gnu$/x86_64-linux-musl/; s/MULTIARCH=$($CC --print-multiarch.*/MULTIARCH=/' configure
+    sed -i 's/^\( *\)self.add_multiarch_paths()/\1pass/' setup.py
+    cat >Modules/Setup.local <<END
+*static*
+_ctypes $(cd Modules && echo _ctypes/{_ctypes,callbacks,callproc,stgdict,cfield}.c) -lffi
+_sqlite3 $(cd Modules && echo _sqlite/*.c) -lsqlite3
+zlib zlibmodule.c -lz
+END
+    ./configure --quiet --prefix="$platforms/musl-python" --build=x86_64-linux-musl CC=musl-gcc OPT=-O0 \
+        CPPFLAGS="-I$work/include -DHAVE_FFI_PREP_CIF_VAR -DHAVE_FFI_PREP_CLOSURE_LOC -DHAVE_FFI_CLOSURE_ALLOC" \
+        LDFLAGS="-L$work/lib" LIBS="$work/lib/glibc_functions.o" --disable-test-modules --without-ensurepip --without-pkg-config
+    make --silent --jobs 2
+    make --silent bininstall libinstall sharedinstall inclinstall COMPILEALL_OPTS='-x .' >/dev/null
+)
+
+# Both Pythons share these packages, which are pure Python.
+install_python_packages() {
+    "$platforms/zig/bin/pip" install --quiet --no-compile --upgrade --target "$platforms/python-packages" \
+        --requirement scripts/platforms/packages.txt
+}
+
+# once FUNCTION [ARGUMENT] runs the function unless an earlier run has finished it.
+once() {
+    local stamp="$platforms/installed/$rust_version $*"
+    [[ ! -e $stamp ]] || return 0
+    echo "toolchains: $*"
+    "$@"
+    touch "$stamp"
+}
+
+mkdir -p "$platforms"/{bin,installed}
+zig="env CARGO_ZIGBUILD_PYTHON_PATH='$platforms/zig/bin/python' '$platforms/zig/bin/cargo-zigbuild' zig"
+write_program musl-zig-cc "$zig cc -- -target x86_64-linux-musl -dynamic -fno-sanitize=all"
+write_program musl-zig-c++ "$zig c++ -- -target x86_64-linux-musl -dynamic -fno-sanitize=all"
+write_program macos-cc "$zig cc -- -target aarch64-macos.11.0 -fno-sanitize=all"
+write_program macos-c++ "$zig c++ -- -target aarch64-macos.11.0 -fno-sanitize=all"
+write_program zig-ar "$zig ar --"
+once install_rust
+packaging/zig_tools.sh "$platforms/zig"
+once install_std x86_64-pc-windows-gnu
+once install_std x86_64-unknown-linux-musl
+once install_windows_python
+once install_wine_prefix
+once install_python_packages
+once install_musl_python
