@@ -1,0 +1,92 @@
+# Each step is a command that also runs on a developer's machine.
+name: CI
+
+on:
+  push:
+  pull_request:
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  linux:
+    runs-on: ubuntu-24.04
+    # The test scripts install Debian's packages.
+    container:
+      image: rust:1-bookworm
+      options: --init --privileged
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$PWD"
+      - run: cargo run -p onceflight-demo --example threads
+      - run: make test
+
+  portable:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-15, windows-2025]
+    runs-on: ${{ matrix.os }}
+    steps:
+      # Some tests compare files byte for byte.
+      - run: git config --global core.autocrlf false
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: cargo test --locked --features stores,tls --test table
+      - run: cargo build --locked --features stores,tls --example contract_adapter
+      - run: python tests/contract/run.py --adapters rust-threads rust-async
+      - run: cargo build --locked --package onceflight-c
+      - run: python -m pip install --requirement scripts/platforms/packages.txt
+      - run: python scripts/platforms/python_tests.py
+      - run: cmake -S ffi-tests/install/fetch -B target/fetch -DREPOSITORY=unused -DFETCHCONTENT_SOURCE_DIR_ONCEFLIGHT="$PWD" -DONCEFLIGHT_FEATURES=full
+      - run: cmake --build target/fetch --config Release
+      - run: ctest --test-dir target/fetch --build-config Release --output-on-failure
+
+  release-linux:
+    if: github.ref_type == 'tag'
+    needs: [linux, portable]
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+      - run: sudo apt-get update && sudo apt-get install --yes binutils-aarch64-linux-gnu
+      - run: rustup target add aarch64-unknown-linux-gnu x86_64-unknown-linux-musl
+      - run: make dist
+      - uses: actions/upload-artifact@v5
+        with:
+          name: linux
+          path: target/dist/
+
+  release:
+    if: github.ref_type == 'tag'
+    needs: [linux, portable]
+    strategy:
+      matrix:
+        os: [macos-15, windows-2025]
+    runs-on: ${{ matrix.os }}
+    env:
+      MACOSX_DEPLOYMENT_TARGET: "11.0"
+      NAME: onceflight-${{ github.ref_name }}-${{ matrix.os }}
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: python -m pip wheel ./python --wheel-dir target/dist
+      - run: cmake -S . -B target/cmake
+      - run: cmake --build target/cmake --config Release
+      - run: cmake --install target/cmake --config Release --prefix "$PWD/$NAME"
+      - run: python packaging/notices.py "$NAME/share/doc/onceflight/THIRD-PARTY-NOTICES.txt" --package onceflight-c
+      - run: cp LICENSE-* "$NAME/share/doc/onceflight"
+      - run: tar -czf "target/dist/$NAME.tar.gz" "$NAME"
+      - uses: actions/upload-artifact@v5
+        with:
+          name: ${{ matrix.os }}
+          path: target/dist/
