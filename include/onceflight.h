@@ -886,7 +886,8 @@ int32_t onceflight_queue_new(onceflight_queue **queue);
 int32_t onceflight_queue_new_blocking(onceflight_queue **queue);
 
 /// Returns a file descriptor for poll, epoll or libuv. The descriptor is readable while the queue
-/// has an event. Returns -1 if the queue has no descriptor or is NULL.
+/// has an event. Returns -1 if the queue has no descriptor or is NULL. On Windows, the descriptor
+/// is a SOCKET.
 ///
 /// Do not close the descriptor. If your event loop reads from it, call onceflight_queue_next
 /// afterwards until it returns ONCEFLIGHT_E_TIMEOUT.
@@ -1100,7 +1101,7 @@ int32_t onceflight_log_next(uint64_t timeout_ms, char *buffer, size_t *size);
 #define ONCEFLIGHT_VERSION_MINOR 1
 
 /// The patch version of this header.
-#define ONCEFLIGHT_VERSION_PATCH 1
+#define ONCEFLIGHT_VERSION_PATCH 2
 
 /// Returns the library's version as `major * 1000000 + minor * 1000 + patch`.
 uint32_t onceflight_version_number(void);

@@ -90,9 +90,8 @@ def run_lane(lane: Lane, logs: Path, results: list[Result]) -> None:
         results.append(result)
         if result.failed:
             log_line("\n".join([f"output of {step.name}:", *result.output.splitlines()[-LINES_SHOWN:]]))
-        log_line(
-            f"{step.name} {result.skip_reason or ('FAILED' if result.failed else 'passed')} after {result.seconds:.0f} s"
-        )
+        verdict = result.skip_reason or ("FAILED" if result.failed else "passed")
+        log_line(f"{step.name} {verdict} after {result.seconds:.0f} s")
 
 
 def log_line(text: str) -> None:

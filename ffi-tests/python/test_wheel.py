@@ -52,7 +52,7 @@ class Wheel(unittest.TestCase):
             self.check([python, "-m", "pip", "uninstall", "-qy", "setuptools", "wheel"], environment)
             self.check([python, "-m", "pip", "install", "-q", "--no-index", "--no-deps", wheel], environment)
             out = self.check([python, "-c", PROGRAM], environment, cwd=folder)
-            self.assertEqual(out, "works 0.1.1\n")
+            self.assertEqual(out, "works 0.1.2\n")
 
     def check(self, command, environment, **options):
         done = subprocess.run(
