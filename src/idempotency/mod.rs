@@ -14,11 +14,12 @@
 // | `listener.rs` | notifications about records that other processes settle |
 // | `hook.rs` | the extension point for protocols that need more than one record per request |
 // | `stale.rs`, `aux_keys.rs` | copies of outdated responses, and the keys of auxiliary records |
-// | `replace.rs` | replaces a stored response atomically, for the C ABI |
+// | `replace.rs`, `baselines.rs` | replaces a stored response atomically, for the C ABI |
 // | `pool.rs`, `notify.rs` | worker threads, timers and wake-ups |
 // | `blocking.rs`, `shared_work.rs` | support for asynchronous callers |
 
 mod aux_keys;
+mod baselines;
 mod batch;
 mod blocking;
 mod builder;

@@ -23,43 +23,16 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::aux_keys::AuxRecord;
+use super::baselines::{Baseline, Version};
 use super::claim::ClaimAttempt;
 use super::request::{Begun, ClaimRequest};
 use super::table::StoreTable;
 use crate::error::{Error, ErrorKind};
-use crate::platform::sync::Mutex;
 use crate::store::{RecordKey, RecordState, Response};
 use crate::table::internal::Refresh;
-
-/// The number of recent guards whose baselines are kept. A guard can end without a replacement, so
-/// not every baseline is consumed.
-const MAX_BASELINES: usize = 4096;
-
-/// The baselines of this table's guards, oldest first. A baseline must outlast the lead of its
-/// guard, which a `forget` removes from the registry.
-#[derive(Default)]
-pub(super) struct Baselines(Mutex<VecDeque<Baseline>>);
-
-/// The records of a key when its guard was granted.
-struct Baseline {
-    /// The ID of the guard's lead.
-    guard: u64,
-    record: Version,
-    copy: Version,
-}
-
-/// Identifies the contents of a record.
-#[derive(Clone, Copy)]
-enum Version {
-    Missing,
-    Epoch(u64),
-    /// The record couldn't be read, or a running leader may still write it.
-    Unknown,
-}
 
 impl ClaimRequest {
     /// Converts this into a request for its key's guard. A key has one guard, whatever the
@@ -162,21 +135,5 @@ impl StoreTable {
                 record.is_some_and(|record| record.epoch == epoch)
             }
         })
-    }
-}
-
-impl Baselines {
-    fn push(&self, baseline: Baseline) {
-        let mut baselines = self.0.lock();
-        if baselines.len() >= MAX_BASELINES {
-            baselines.pop_front();
-        }
-        baselines.push_back(baseline);
-    }
-
-    fn take(&self, guard: u64) -> Option<Baseline> {
-        let mut baselines = self.0.lock();
-        let index = baselines.iter().rposition(|baseline| baseline.guard == guard)?;
-        baselines.remove(index)
     }
 }

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use super::baselines::Baselines;
 use super::group::LocalGroups;
 use super::leases::{Heartbeat, Housekeeper, LeadDriver};
 use super::listener::Listener;
 use super::pool::WorkerPool;
-use super::replace::Baselines;
 use super::stale::Backoffs;
 use crate::error::{Error, ErrorKind};
 use crate::hash::RandomState;

@@ -8,7 +8,7 @@ import threading
 import weakref
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
-from typing import TYPE_CHECKING, Any, Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Callable, Coroutine, Protocol
 
 from .._common import fork, loops
 from .._native import NO_REFRESH, Request
@@ -16,7 +16,6 @@ from .._values.names import printable
 from ..outcome import ASKED, STARTED, Grant
 
 if TYPE_CHECKING:
-    from .._dedupe.call import Call
     from .run import Renew
 
 LIMIT = 64
@@ -26,7 +25,18 @@ logger = logging.getLogger("onceflight")
 _slots = threading.Semaphore(LIMIT)
 _tasks: dict[asyncio.Task[Any], tuple[Renew, Coroutine[Any, Any, object]]] = {}
 
-current_call: ContextVar[weakref.ref[Call] | None] = ContextVar("onceflight_current_call", default=None)
+
+class DecoratedCall(Protocol):
+    """The part of a decorated function's call that a refresh uses."""
+
+    has_started: bool
+
+    def prepare_for_background(self) -> bool: ...
+
+    def has_changed(self) -> bool: ...
+
+
+current_call: ContextVar[weakref.ref[DecoratedCall] | None] = ContextVar("onceflight_current_call", default=None)
 """The call of a decorated function that is being passed to ``run``. It is not an attribute of the work function,
 because a subclass's ``run`` may wrap that function. The reference is weak, because every task that the function starts
 inherits this variable, and would keep the arguments alive.

@@ -1,0 +1,50 @@
+//! Remembers the versions of a key's records at the time at which its guard was granted.
+//! `replace.rs` uses them to tell the old response from a newer one.
+
+#![cfg_attr(not(feature = "capi-core"), allow(dead_code, reason = "only the C ABI replaces"))]
+
+use std::collections::VecDeque;
+
+use crate::platform::sync::Mutex;
+
+/// The number of recent guards whose baselines are kept. A guard can end without a replacement, so
+/// not every baseline is consumed.
+const MAX_BASELINES: usize = 4096;
+
+/// The baselines of this table's guards, oldest first. A baseline must outlast the lead of its
+/// guard, which a `forget` removes from the registry.
+#[derive(Default)]
+pub(super) struct Baselines(Mutex<VecDeque<Baseline>>);
+
+/// The records of a key when its guard was granted.
+pub(super) struct Baseline {
+    /// The ID of the guard's lead.
+    pub guard: u64,
+    pub record: Version,
+    pub copy: Version,
+}
+
+/// Identifies the contents of a record.
+#[derive(Clone, Copy)]
+pub(super) enum Version {
+    Missing,
+    Epoch(u64),
+    /// The record couldn't be read, or a running leader may still write it.
+    Unknown,
+}
+
+impl Baselines {
+    pub fn push(&self, baseline: Baseline) {
+        let mut baselines = self.0.lock();
+        if baselines.len() >= MAX_BASELINES {
+            baselines.pop_front();
+        }
+        baselines.push_back(baseline);
+    }
+
+    pub fn take(&self, guard: u64) -> Option<Baseline> {
+        let mut baselines = self.0.lock();
+        let index = baselines.iter().rposition(|baseline| baseline.guard == guard)?;
+        baselines.remove(index)
+    }
+}
