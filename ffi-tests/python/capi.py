@@ -124,7 +124,7 @@ class HttpName(ctypes.Structure):
 SETTERS = (
     "completed_ttl_ms lease_ms heartbeat max_lead_ms max_in_flight max_waiters max_completed "
     "max_completed_bytes max_key_len max_response_len on_cancel on_lease_expired offer_ms store_timeout_ms "
-    "open_timeout_ms open_late at_most_once log_wait_after_ms stale_for_ms renew_before_ms"
+    "open_timeout_ms open_late at_most_once log_wait_after_ms stale_for_ms renew_before_ms evict_by_popularity"
 ).split()
 
 LEAD_OUT = [POINTER(c_uint64), POINTER(c_void_p)]
@@ -189,6 +189,7 @@ SIGNATURES = {
     "lead_details": (c_int32, [*TABLE_LEAD, POINTER(LeadInfo)]),
     "set_failure": (c_int32, [*TABLE_LEAD, *DATA]),
     "stale": (c_int32, [*TABLE_LEAD, POINTER(c_void_p)]),
+    "fallback": (c_int32, [*TABLE_LEAD, POINTER(c_void_p)]),
     "last_failure": (c_int32, [*TABLE_LEAD, POINTER(c_void_p)]),
     "forget": (c_int32, [c_void_p, *DATA]),
     "evict": (c_int32, [c_void_p, *DATA, *DATA]),
@@ -202,6 +203,7 @@ SIGNATURES = {
     "batch_complete": (c_int32, [c_void_p, POINTER(c_size_t), POINTER(c_int32), POINTER(Slice), c_size_t]),
     "batch_outcome": (c_int32, [c_void_p, c_size_t, *LEAD_OUT]),
     "batch_free": (None, [c_void_p]),
+    "forget_if": (c_int32, [c_void_p, *DATA, c_int32, *DATA]),
     "forget_response": (c_int32, [c_void_p, *DATA, c_void_p]),
     "stored": (c_int32, [c_void_p, *DATA]),
     "response_status": (c_int32, [c_void_p]),

@@ -16,12 +16,17 @@ class ResponseOwnership(test_wsgi.Case):
         bodies = [self.ask(served, **({"REMOTE_USER": name} if name else {})).body for name in ("", "ada", "bob", "")]
         self.assertEqual(bodies, [b"execution 1", b"execution 2", b"execution 3", b"execution 1"])
 
-    def test_set_cookie_is_replayed_only_to_the_same_cookies(self):
+    def test_guests_response_is_replayed_only_to_the_same_cookies(self):
         served = self.idempotency(test_wsgi.App(headers=[("Set-Cookie", "session=1")]))
         self.ask(served, HTTP_COOKIE="cart=7; _ga=1")
-        for cookies, session in [("_ga=2; cart=7", "session=1"), ("cart=8", None), ("", None)]:
+        for cookies, expected in [
+            ("_ga=2; cart=7", (True, "session=1")),
+            ("cart=8", (False, None)),
+            ("", (False, None)),
+        ]:
             response = self.ask(served, HTTP_COOKIE=cookies)
-            self.assertEqual((response.replayed, response.header("Set-Cookie")), (True, session), cookies)
+            self.assertEqual((response.replayed, response.header("Set-Cookie")), expected, cookies)
+            self.assertEqual(b"carried-out" in response.body, not response.replayed, cookies)
 
     def test_each_host_has_its_own_keys(self):
         hosts = ["bakery.example", "florist.example", "www.Bakery.example:443", "bakery.example:8000"]
