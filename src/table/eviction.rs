@@ -32,6 +32,10 @@ const THRESHOLD_SAMPLE: usize = if cfg!(onceflight_shuttle) { 2 } else { 64 };
 const LOW_POSITION: usize = (THRESHOLD_SAMPLE - 1) / 8;
 const HIGH_POSITION: usize = (THRESHOLD_SAMPLE - 1) / 3;
 
+/// With equal TTLs, the thresholds are about twice as far apart as the lowest sampled expiry and
+/// the low threshold. A ratio above this one shows that the high threshold belongs to a longer TTL.
+const MAX_SPREAD_RATIO: u64 = 8;
+
 /// The number of responses from which a table has thresholds. A smaller table would have to
 /// estimate them after every few evictions.
 const MIN_ENTRIES: usize = if cfg!(onceflight_shuttle) { 3 } else { 512 };
@@ -254,7 +258,12 @@ impl Evictor {
             count += 1;
         });
         ranks.sort_unstable();
-        (count == THRESHOLD_SAMPLE).then_some((ranks[LOW_POSITION], ranks[HIGH_POSITION]))
+        let low = ranks[LOW_POSITION];
+        let high = ranks[HIGH_POSITION];
+        // Responses with a long TTL are often adjacent, so a search may see no others. They must
+        // not be evicted while enough responses with a short TTL remain.
+        let spans_ttls = !self.by_popularity && (high - low) / MAX_SPREAD_RATIO > low - ranks[0];
+        (count == THRESHOLD_SAMPLE).then_some((low, if spans_ttls { low } else { high }))
     }
 
     /// Calls `visit` with the rank, the shard and the position of up to `size` responses.

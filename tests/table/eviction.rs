@@ -48,6 +48,20 @@ fn default_policy_evicts_short_ttls_first() {
     assert_eq!(count_cached(&table, 0..CAPACITY / 4), 500);
 }
 
+/// The shards are large enough that a search may see only long TTLs. Victims are sampled, so a few
+/// long TTLs may be lost.
+#[test]
+fn default_policy_keeps_long_ttls_that_fill_most_of_the_table() {
+    const LONG_LIVED: u64 = 7_000;
+    let table = builder(10_000).build();
+    for key in 0..LONG_LIVED {
+        table.request(&key.to_string()).ttl(24 * LONG).run(|| key).unwrap();
+    }
+    request(&table, LONG_LIVED..30_000);
+    let kept = count_cached(&table, 0..LONG_LIVED);
+    assert!(kept > 6_600, "only {kept} are left");
+}
+
 #[test]
 fn popular_keys_survive_a_scan() {
     for capacity in [10, 100, CAPACITY] {
