@@ -92,6 +92,9 @@ pub(crate) use runtime::Runtime;
 
 #[cfg(all(feature = "tokio", not(onceflight_shuttle)))]
 mod runtime {
+    use std::future::poll_fn;
+    use std::pin::pin;
+
     /// The async runtime of the calling task.
     #[derive(Clone)]
     pub(crate) struct Runtime(tokio::runtime::Handle);
@@ -115,8 +118,18 @@ mod runtime {
         }
 
         /// Lets the current runtime run its other tasks, its timers and its I/O once.
-        pub fn yield_now() -> impl Future<Output = ()> {
-            tokio::task::yield_now()
+        pub async fn yield_now() {
+            let mut yielding = pin!(tokio::task::yield_now());
+            poll_fn(|cx| {
+                let polled = yielding.as_mut().poll(cx);
+                // Tokio leaves the wakeup to the runtime, which never gets to it if another
+                // executor polls this future on the runtime's thread.
+                if polled.is_pending() {
+                    cx.waker().wake_by_ref();
+                }
+                polled
+            })
+            .await;
         }
     }
 }

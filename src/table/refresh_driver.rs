@@ -9,7 +9,9 @@
 //!   once.
 //! - A caller that has to wait for the refresh spawns a *probe* on the refresh's runtime. If the
 //!   probe has not run after a second, the timers and sockets of the refresh are not being driven
-//!   either. The caller then cancels the refresh, so that a follower can take over.
+//!   either. The caller then cancels the refresh, so that a follower can take over. The
+//!   caller also probes its own runtime, and cancels only if that second probe has run. Probes run
+//!   in order, so a caller never mistakes its own busy runtime for an idle one.
 //!
 //! The refresh belongs to the runtime on which it is first polled. Every later poll enters that
 //! runtime, so that the refresh never depends on a second one.
@@ -35,10 +37,20 @@ pub(super) struct RefreshDriver {
 
 struct Probe {
     has_run: Arc<AtomicBool>,
+    /// Whether the second probe has run. It is `None` if the caller had no runtime.
+    has_run_on_caller: Option<Arc<AtomicBool>>,
     deadline: Timestamp,
     /// The number of the newest caller when the probe was spawned. Only a caller that has waited
     /// for the whole timeout may cancel the refresh.
     last_caller: u64,
+}
+
+impl Probe {
+    /// Returns whether the refresh's runtime has not run its probe, although the caller's has.
+    fn is_overdue(&self) -> bool {
+        let is_set = |flag: &AtomicBool| flag.load(Ordering::Acquire);
+        self.has_run_on_caller.as_deref().is_none_or(is_set) && !is_set(&self.has_run)
+    }
 }
 
 impl RefreshDriver {
@@ -67,15 +79,24 @@ impl RefreshDriver {
             if !clock::passed(probe.deadline) {
                 return false;
             }
-            if caller <= probe.last_caller && !probe.has_run.load(Ordering::Relaxed) {
+            if caller <= probe.last_caller && probe.is_overdue() {
                 return true;
             }
         }
         let has_run = Arc::new(AtomicBool::new(false));
+        let on_caller = Runtime::current().map(|own| (own, Arc::new(AtomicBool::new(false))));
         let deadline = clock::after(PROBE_TIMEOUT);
-        *probe = Some(Probe { has_run: Arc::clone(&has_run), deadline, last_caller });
+        *probe = Some(Probe {
+            has_run: Arc::clone(&has_run),
+            has_run_on_caller: on_caller.as_ref().map(|(_, has_run)| Arc::clone(has_run)),
+            deadline,
+            last_caller,
+        });
         drop(probe);
-        runtime.spawn(async move { has_run.store(true, Ordering::Relaxed) });
+        runtime.spawn(async move { has_run.store(true, Ordering::Release) });
+        if let Some((own, has_run)) = on_caller {
+            own.spawn(async move { has_run.store(true, Ordering::Release) });
+        }
         self.timer.set(deadline, Arc::<SharedWork>::downgrade(work), TimerEvent::LongWaits);
         false
     }

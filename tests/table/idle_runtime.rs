@@ -2,6 +2,7 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use onceflight::{Outcome, Role};
@@ -10,6 +11,8 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::support::*;
+
+const LONGER_THAN_A_PROBE: Duration = Duration::from_millis(1200);
 
 fn current_thread() -> Runtime {
     Builder::new_current_thread().enable_time().build().unwrap()
@@ -84,7 +87,6 @@ fn follower_takes_over_a_refresh_whose_runtime_is_idle() {
 /// look idle.
 #[test]
 fn follower_waits_for_a_long_refresh_on_a_running_runtime() {
-    const LONGER_THAN_A_PROBE: Duration = Duration::from_millis(1200);
     let (runtime, table) = (current_thread(), stale_table());
     let (finish, finished) = oneshot::channel();
     replay(&runtime, &table, async { finished.await.unwrap() });
@@ -95,4 +97,33 @@ fn follower_waits_for_a_long_refresh_on_a_running_runtime() {
     });
     let outcome = runtime.block_on(table.run_async("k", async { 3 }));
     assert_eq!(outcome, Ok(Outcome { value: 2, role: Role::Shared }));
+}
+
+/// The probe is queued behind a task that blocks the runtime, and the follower is polled first.
+#[test]
+fn follower_does_not_cancel_a_refresh_on_its_own_busy_runtime() {
+    let runtime = Builder::new_current_thread().event_interval(1).build().unwrap();
+    let table = stale_table();
+    let (finish, finished) = oneshot::channel();
+    replay(&runtime, &table, async { finished.await.unwrap() });
+    assert_eq!(table.forget_if("k", &1), Ok(true));
+    let outcome = runtime.block_on(async {
+        tokio::spawn(async {
+            thread::sleep(LONGER_THAN_A_PROBE);
+            tokio::spawn(async { _ = finish.send(2) });
+        });
+        table.run_async("k", async { 3 }).await
+    });
+    assert_eq!(outcome, Ok(Outcome { value: 2, role: Role::Shared }));
+}
+
+/// The inner executor blocks the runtime's thread, so the runtime cannot wake the caller.
+#[test]
+fn executor_inside_a_runtime_receives_the_stale_value() {
+    within(MAX_WAIT, || {
+        let (runtime, table) = (current_thread(), stale_table());
+        assert_eq!(replay(&runtime, &table, pending()), 1);
+        let nested = async { pollster::block_on(table.run_async("k", pending())) };
+        assert_eq!(runtime.block_on(nested), Ok(Outcome { value: 1, role: Role::Replayed }));
+    });
 }
