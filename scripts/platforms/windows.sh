@@ -33,8 +33,9 @@ step_c() {
 step_python() { build_library && wine "$python" scripts/platforms/python_tests.py; }
 
 step_contract() {
-    local flags=(-Iinclude "$built/libonceflight.dll.a" -static -pthread)
+    local flags=(-Iinclude "$built/libonceflight.dll.a" "$work/keep_joinable.o" "-Wl,--wrap=pthread_detach" -static -pthread)
     build_library && build_rust_adapter && ln -sf "$built/onceflight.dll" "$work" &&
+        $cc -c ffi-tests/windows/keep_joinable.c -o "$work/keep_joinable.o" &&
         $cc -std=c11 tests/contract/adapters/c.c "${flags[@]}" -o "$work/c.exe" &&
         $cxx -std=c++17 tests/contract/adapters/cpp.cpp "${flags[@]}" -o "$work/cpp.exe" || return
     PYTHONPATH=Z:$root/python run_scenarios "wine $built/examples/contract_adapter.exe" "wine $work/c.exe" "wine $work/cpp.exe" "wine $python"
