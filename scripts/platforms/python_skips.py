@@ -9,9 +9,10 @@ import pytest
 
 # Each entry has a reason, and patterns for FILE::TEST. The patterns ignore the test's class.
 EVERYWHERE = {
-    "needs a package with native code": """
+    "needs a package that packages.txt omits": """
         flask_cases::test_an_unreachable_database_is_reported_as_unavailable
         test_keys::test_framework_values_are_keys
+        test_run_many::test_many_keys_warn_once_and_nest_no_calls
     """,
 }
 WINDOWS = {
@@ -20,8 +21,13 @@ WINDOWS = {
         test_capi::test_a_child_is_told_and_opens_its_own
         test_capi_batches::test_freeing_a_batch_blocks_only_the_keys_that_it_returned
         test_event_log::test_exit_waits_for_an_event_that_is_being_logged
+        test_store::test_a_file_is_closed_with_its_table
+        test_store::test_a_file_that_the_parent_has_used_is_refused_to_its_children
+        test_store::test_each_worker_opens_its_own
+        test_wsgi::test_each_process_has_a_table_of_its_own
     """,
     "uses signals": """
+        test_store::test_ctrl_c_ends_a_wait_for_another_process
         test_run::test_a_time_limit_ends_the_work_of_its_caller_alone
     """,
     "calls another Unix function": """
@@ -32,10 +38,16 @@ WINDOWS = {
         test_capi_queue::test_timeout_0_is_told_at_once_and_others_by_event
         test_capi_without_structs::test_library_stays_loaded_after_dlclose
         test_sessions::test_memory_is_given_back
+        test_table::test_responses_are_freed
     """,
-    "removes an open file": """
+    "assumes Unix paths": """
+        test_stale::test_unavailable_store_fails_the_call_and_not_unpickling
+    """,
+    "removes or reopens an open file": """
         flask_cases::test_an_app_without_sqlalchemy_can_use_a_database_url
         test_capi::test_a_table_over_a_store_drops_no_response_but_by_its_key
+        test_stale::test_table_can_be_sent_to_a_process_pool
+        test_store::test_many_processes_one_execution
     """,
     "needs a boot ID": """
         test_once::test_a_clock_change_expires_no_response

@@ -17,7 +17,7 @@ LIBRARY = {"darwin": "libonceflight.dylib", "win32": "onceflight.dll"}.get(sys.p
 
 # The other files need web servers, a browser, Linux, or packages with native code.
 PORTABLE = """
-    django_cases flask_cases flask_payment_cases test_aio test_asgi test_cache test_capi test_capi_batches
+    flask_cases flask_payment_cases test_aio test_asgi test_cache test_capi test_capi_batches
     test_capi_http test_capi_http_classify test_capi_misuse test_capi_queue test_capi_replace test_capi_sessions
     test_capi_settling test_capi_sql_steps test_capi_without_structs test_copies test_dedupe test_default_key
     test_durations test_event_log test_fast_path test_foreground_generators test_generators test_http_options
