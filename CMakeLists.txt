@@ -48,7 +48,10 @@ else()
 endif()
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${static_libs_file})
 file(STRINGS ${static_libs_file} static_libs)
-string(REPLACE "-l" "" static_libs "${static_libs}")
+# Only MSVC needs bare names. Elsewhere, a name such as `util` could refer to a parent project's target.
+if(MSVC)
+  string(REPLACE "-l" "" static_libs "${static_libs}")
+endif()
 separate_arguments(static_libs)
 
 # Rust's default target on Windows is MSVC, whose archives MinGW cannot link.

@@ -85,7 +85,7 @@ fill() {
         -e "s|@STATIC@|$prefix_to_libdir/libonceflight.a|g" -e "s|@IMPLIB@||g" \
         -e "s|@RPATH@|$(printf '%s\n' "$rpath" | sed 's/[\\&|]/\\&/g')|g" \
         -e "s|@STATIC_OPTIONS@|$static_options|g" -e "s|@STATIC_LIBS@|$static_libs|g" \
-        -e "s|@CMAKE_STATIC_LIBS@|$(echo "$static_libs" | sed 's/-l//g; s/ /;/g')|g" \
+        -e "s|@CMAKE_STATIC_LIBS@|$(echo "$static_libs" | tr ' ' ';')|g" \
         -e "s|@PREFIX_TO_LIBDIR@|$prefix_to_libdir|g" -e "s|@LIBDIR_TO_PREFIX@|$libdir_to_prefix|g" \
         "$root/packaging/$1" >"$2"
     chmod 644 "$2"

@@ -103,10 +103,12 @@ class PlatformWheel(bdist_wheel):
             for file in Path(self.bdist_dir or ".").rglob(NAME)
             for major, minor in re.findall(rb"GLIBC_(\d+)\.(\d+)", file.read_bytes())
         ]
-        if found:  # the oldest glibc that has all that the library needs
-            system = system.replace("linux", "manylinux_%d_%d" % max(found))
-        elif system.startswith("linux_") and "musl" in (sysconfig.get_config_var("HOST_GNU_TYPE") or ""):
+        is_linux = system.startswith("linux_")
+        # musl is tested first, because on ARM64 its libgcc also has a symbol version named GLIBC_2.0.
+        if is_linux and "musl" in (sysconfig.get_config_var("HOST_GNU_TYPE") or ""):
             system = system.replace("linux", "musllinux_1_2")
+        elif is_linux and found:  # the oldest glibc that has all that the library needs
+            system = system.replace("linux", "manylinux_%d_%d" % max(found))
         elif sys.platform == "darwin":  # Cargo builds for one architecture, even if Python is universal.
             system = super().get_tag()[2].replace("universal2", platform.machine())
         return ".".join(f"cp3{version}" for version in VERSIONS), "none", system

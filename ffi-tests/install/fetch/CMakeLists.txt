@@ -24,3 +24,7 @@ foreach(linkage shared static)
   add_test(NAME ${linkage} COMMAND ${linkage})
   set_property(TEST ${linkage} PROPERTY PASS_REGULAR_EXPRESSION "^1 execution, 4 results")
 endforeach()
+
+# The static library's -lutil must not resolve to this target.
+add_library(util INTERFACE)
+target_link_libraries(util INTERFACE no_such_library)

@@ -8,3 +8,7 @@ add_executable(static user.c)
 target_link_libraries(static PRIVATE onceflight::onceflight_static)
 add_executable(cpp user.cpp)
 target_link_libraries(cpp PRIVATE onceflight::onceflight)
+
+# The static library's -lutil must not resolve to this target.
+add_library(util INTERFACE)
+target_link_libraries(util INTERFACE no_such_library)

@@ -12,7 +12,8 @@
 //! - `token` (16 bytes): identifies the claim.
 //! - `attempt`: 1 for the first lead of a flight.
 //! - `boot` (16 bytes): the ID of the boot that `lease_until` counts from, or zeros on systems
-//!   other than Linux. Each container may see a different boot ID (see `live!` in `statements.rs`).
+//!   other than Linux and macOS. Each container may see a different boot ID (see `live!` in
+//!   `statements.rs`).
 //! - `lease_until`: while in progress, the end of the lease in nanoseconds since that boot, or NULL
 //!   for never. A lease from another boot has expired. In other states, the column holds the
 //!   record's expiry on the boot clock (see `expires!`).
@@ -54,10 +55,10 @@
 //!
 //! # Clocks
 //!
-//! Leases use the boot clock, which cannot be adjusted. On Linux, record expiry also uses the boot
-//! clock, and only records from an earlier boot expire by the wall clock. If the wall clock is
-//! adjusted, a purge corrects the stored wall-clock times, so that they are right after the next
-//! reboot. Processes that share a file must not run in separate time namespaces.
+//! Leases use the boot clock, which cannot be adjusted. On Linux and macOS, record expiry also uses
+//! the boot clock, and only records from an earlier boot expire by the wall clock. If the wall
+//! clock is adjusted, a purge corrects the stored wall-clock times, so that they are right after
+//! the next reboot. Processes that share a file must not run in separate time namespaces.
 //!
 //! On other systems, the boot clock may stop during sleep and boots cannot be distinguished, so
 //! in-progress records should be evicted after a reboot. Systems without a boot clock, such as
