@@ -131,14 +131,18 @@ esac
 built() {
     "$@" >"$work/output" 2>&1 || { cat "$work/output" && check "building ${*: -1}" false && false; }
 }
-compile() { # STANDARD SOURCE. This function sets `program`.
-    local compiler=$cc
+compile() { # STANDARD SOURCE. This function sets `program` and `compiler`.
+    compiler=$cc
     [[ $1 != c++* ]] || compiler=$cxx
     program=$work/$(basename "${2%.*}")$exe
     built $compiler -std="$1" $flags -c "$2" -o "$program.o"
 }
 link() { # LINKAGE [LIBRARY...]. This function links the last compiled object.
-    built $cxx $flags "$program.o" ${!1} "${@:2}" -o "$program"
+    local linker=$cxx
+    # The peer process of durable_processes.c fails if zig links musl-gcc's object file. Only the static library needs
+    # zig, for its unwinder.
+    [[ $mode:$1 != musl:shared ]] || linker=$compiler
+    built $linker $flags "$program.o" ${!1} "${@:2}" -o "$program"
 }
 build() { # STANDARD:LINKAGE SOURCE [LIBRARY...]
     compile "${1%:*}" "$2" && link "${1#*:}" "${@:3}"
