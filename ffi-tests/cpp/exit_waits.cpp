@@ -12,6 +12,8 @@ using namespace std::chrono_literals;
 namespace {
 
 std::atomic<bool> destroying{false}, ending{false}, destroyed{false};
+const std::thread::id main_thread = std::this_thread::get_id();
+bool destroyed_by_main = false;
 
 // This object is constructed first, so it is destroyed last.
 const struct Last {
@@ -31,6 +33,10 @@ struct World {
     {
         if (!counts)
             return;
+        if (std::this_thread::get_id() == main_thread) {
+            destroyed_by_main = true;
+            return;
+        }
         destroying = true;
         while (!ending)
             std::this_thread::yield();
@@ -45,7 +51,11 @@ int main()
 {
     alarm(300);
     onceflight::Table worlds(onceflight::Options().completed_ttl(1ms));
-    (void)worlds.run("world", [] { return World(); });
+    // If the TTL ends before `run` returns, this thread has the last reference, so it tries again.
+    do {
+        destroyed_by_main = false;
+        (void)worlds.run("world", [] { return World(); });
+    } while (destroyed_by_main);
     while (!destroying)
         std::this_thread::yield();
     std::atexit([] { ending = true; });
