@@ -88,3 +88,13 @@ class Credentials(Case):
         for _ in self.each_kind_of_key():
             replies = self.at_once(4, lambda number: self.order("", ("X-API-Key", str(number))))
             self.assertEqual(sorted(reply.status for reply in replies), [201, 409, 409, 409])
+
+    def test_principal_with_other_cookies_gets_no_session(self) -> None:
+        """A principal receives its response with any cookies, so the replay must not log another client in."""
+        principal = ("Authorization", "Bearer ada")
+        for _ in self.each_kind_of_key(b"sid=new"):
+            self.told(self.order("cart=7", principal))
+            for cookies, session in [("cart=7", "sid=new"), ("cart=8", ""), ("", "")]:
+                reply = self.order(cookies, principal)
+                self.is_replayed(reply)
+                self.assertEqual(reply.header("set-cookie"), session, cookies)
