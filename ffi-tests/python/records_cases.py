@@ -145,6 +145,16 @@ class Sqlite(unittest.TestCase):
         self.assertTrue(self.call("decide", lead.epoch, PAID))
         self.assertEqual([self.call("mark", lead), self.claim()], [False, StoredResponse(201, PAID.data)])
 
+    def test_a_lease_with_another_id_of_this_boot_is_not_undecided(self):
+        """Release 0.1.1 stores zeros on macOS, and a container can have a boot ID of its own."""
+        if self.engine.dialect.name != "sqlite":
+            self.skipTest("only SQLite stores a boot ID")
+        self.claim(lease=1)
+        for boot in ("zeroblob(16)", "randomblob(16)"):
+            with self.engine.begin() as connection:
+                connection.execute(text(f"UPDATE onceflight_records SET boot = {boot}"))
+            self.assertEqual(self.call("undecided", SCOPE, 600), [])
+
 
 class Server(Sqlite):
     def setUp(self):

@@ -93,7 +93,9 @@ mutate settle-writes-over-another-memcached store settles::memcached::completion
 mutate dropped-tables-are-made-anew store sqlite_file::file_whose_tables_were_dropped_is_rejected \
     src/store/sqlite/schema.rs 's/None if has_object\(&transaction, "onceflight_keys"\)\?/None if false/'
 mutate lease-of-another-container store sqlite_file::lease_survives_different_boot_id_of_same_boot \
-    $sqlite/statements.rs 's/\s+OR abs\(.*? \/ 2000000//s'
+    $sqlite/statements.rs 's/ifnull\(abs\(.*? \/ 2000000,/ifnull(NULL,/s'
+mutate lease-without-a-boot-id store sqlite_file::lease_without_boot_id_is_live \
+    $sqlite/statements.rs 's/zeroblob\(16\) IN \(boot, :boot\)/0/'
 mutate lease-by-the-wall-clock crash clocks::sqlite::wrong_clock_does_not_end_lease $sqlite/statements.rs \
     's/ <= :wall, 0\) AND NOT ", live!\(\), "\)"/ <= :wall, 0))"/' $sqlite/times.rs "$by_the_wall"
 mutate retention-by-the-wall-clock store sqlite_clock::forward_clock_jump_expires_nothing $sqlite/times.rs "$by_the_wall"

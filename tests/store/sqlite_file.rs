@@ -456,6 +456,32 @@ fn lease_survives_different_boot_id_of_same_boot() {
     }
 }
 
+/// On macOS, releases before 0.1.2 stored zeros as the boot ID. Programs that run the statements
+/// themselves, and the first release, also store a NULL `keep`.
+#[test]
+fn lease_without_boot_id_is_live() {
+    let (world, other) = world();
+    for (name, columns) in [("finite", ""), ("forever", ", keep = NULL, expires = NULL")] {
+        let key = world.key(name);
+        let held = world.store().lead(&key, &claim()).held;
+        let as_released = format!("UPDATE onceflight_records SET boot = zeroblob(16){columns}");
+        other.execute(&as_released, []).expect("done");
+        in_progress(world.store().claim(&key, &claim()));
+        assert_eq!(world.store().renew(&key, held, Some(LONG)), Settled::Done);
+    }
+}
+
+/// Without a wall-clock time in the record, another boot ID is the only evidence of a reboot.
+#[test]
+fn lease_without_retention_ends_with_its_boot() {
+    let (world, other) = world();
+    let key = world.key("k");
+    world.store().lead(&key, &claim());
+    let reboot = "UPDATE onceflight_records SET boot = randomblob(16), keep = NULL, expires = NULL";
+    other.execute(reboot, []).expect("a reboot");
+    assert!(world.store().lead(&key, &claim()).grant.taken_over);
+}
+
 /// A lease from an earlier boot has expired whatever its value, but a takeover still needs
 /// permission.
 #[test]

@@ -21,7 +21,7 @@ pub(in crate::store) const DIALECT: Dialect = Dialect {
 const PARTS: &[(&str, &str)] = &[
     ("{key}", "key"),
     ("{is_live}", statements::IS_LIVE),
-    ("{has_expired_for_min_age}", "NOT (boot = :boot AND lease_until > :now - :min_age * 1000)"),
+    ("{has_expired_for_min_age}", statements::HAS_EXPIRED_FOR_MIN_AGE),
     ("{correct_expiry}", statements::CORRECT_LATEST_EXPIRY),
     ("{is_expired}", statements::IS_EXPIRED),
     ("{is_legacy_repeatable}", "ifnull(keep < 1 << 53, 0)"),

@@ -14,17 +14,32 @@ macro_rules! columns {
     };
 }
 
-/// SQL condition: the lease has not expired.
+/// SQL condition: the lease was written since the last reboot.
 ///
-/// A lease from an earlier boot has expired, but containers may see different IDs for the same
-/// boot. If the IDs differ, the condition compares the remaining lease on both clocks:
-/// `lease_until` is its end on the boot clock, and `expires - keep` is its end on the wall clock. A
-/// reboot resets only the boot clock, which makes the two values differ by the whole previous
-/// uptime. A difference of less than half that uptime therefore means that there was no reboot.
+/// Processes may see different IDs for the same boot: containers can have their own, and a process
+/// that cannot read the ID uses zeros, as all processes on macOS did before 0.1.2. If the IDs
+/// differ, the condition compares the remaining lease on both clocks: `lease_until` is its end on
+/// the boot clock, and `expires - keep` is its end on the wall clock. A reboot resets only the boot
+/// clock, which makes the two values differ by the whole previous uptime. A difference of less than
+/// half that uptime therefore means that there was no reboot.
+///
+/// If `keep` is NULL, there is no wall-clock time to compare. An ID of zeros then matches any boot,
+/// because a late takeover is safer than a second execution.
+macro_rules! same_boot {
+    () => {
+        "(boot = :boot OR ifnull(abs(expires - keep - :wall - (lease_until - :now) / 1000000) < lease_until / 2000000,
+            zeroblob(16) IN (boot, :boot)))"
+    };
+}
+
+/// SQL condition: the lease has not expired. A lease from an earlier boot has expired.
 macro_rules! live {
     () => {
-        "(state = 1 AND (lease_until IS NULL OR (lease_until > :now AND (boot = :boot
-            OR abs(expires - keep - :wall - (lease_until - :now) / 1000000) < lease_until / 2000000))))"
+        concat!(
+            "(state = 1 AND (lease_until IS NULL OR (lease_until > :now AND ",
+            same_boot!(),
+            ")))"
+        )
     };
 }
 
@@ -54,6 +69,11 @@ macro_rules! expired {
 pub(super) const IS_LIVE: &str = live!();
 #[cfg(feature = "capi-core")]
 pub(super) const IS_EXPIRED: &str = expired!();
+
+/// SQL condition: the lease ended at least `:min_age` microseconds ago, or in an earlier boot.
+#[cfg(feature = "capi-core")]
+pub(super) const HAS_EXPIRED_FOR_MIN_AGE: &str =
+    concat!("NOT (lease_until > :now - :min_age * 1000 AND ", same_boot!(), ")");
 
 /// SQL condition: the record is in progress and belongs to this lead.
 macro_rules! owned_by_lead {
