@@ -3,9 +3,11 @@
 The card number chooses the result, so a repeated call repeats a decline or a failure, too.
 """
 
-import fcntl
 import os
+import sqlite3
 import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple, Optional
 
@@ -43,15 +45,22 @@ def find(reference: str) -> Optional[Charge]:
     return None
 
 
+@contextmanager
+def locked(idempotency_key: str) -> Iterator[None]:
+    """Rejects concurrent calls with one key. SQLite's locks work on every system, and end if the process is killed."""
+    with closing(sqlite3.connect(KEYS / f"{idempotency_key}.lock", timeout=0)) as lock:
+        try:
+            lock.execute("BEGIN IMMEDIATE")
+        except sqlite3.OperationalError:
+            raise KeyInUse from None
+        yield
+
+
 def charge(reference: str, amount: int, card: str, *, idempotency_key: str) -> Charge:
     """Charges the card, unless this key has been used before."""
     KEYS.mkdir(exist_ok=True)
     parameters, receipt = f"{reference} {amount} {card}", f"R-{idempotency_key[:8]}"
-    with (KEYS / idempotency_key).open("a+") as first_call:
-        try:
-            fcntl.flock(first_call, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise KeyInUse from None
+    with locked(idempotency_key), (KEYS / idempotency_key).open("a+") as first_call:
         first_call.seek(0)
         first_parameters = first_call.read()
         if not first_parameters:
