@@ -206,6 +206,7 @@ class Sessions(Case):
 
         for engine in in_memory, create_engine(self.url, pool_size=1, max_overflow=0, pool_timeout=1):
             self.engine = engine
+            self.addCleanup(engine.dispose)
             self.assertEqual(([response.json() for response in self.twice()], self.orders()), (["tea"] * 2, ["tea"]))
 
     def test_only_database_works_with_each_session_style(self):

@@ -3,6 +3,7 @@
 import io
 import os
 import re
+import shutil
 import socket
 import tempfile
 import threading
@@ -481,10 +482,11 @@ class ConfigurationErrors(Case):
                 app.test_client().post("/", headers={"Idempotency-Key": "1"})
 
     def test_an_app_without_sqlalchemy_can_use_a_database_url(self):
-        folder = tempfile.TemporaryDirectory()
-        self.addCleanup(folder.cleanup)
+        folder = tempfile.mkdtemp()
+        # The app keeps its database open, and Windows cannot remove an open file.
+        self.addCleanup(shutil.rmtree, folder, ignore_errors=True)
         app, calls = Flask("other"), []
-        Idempotency(app, f"sqlite:///{folder.name}/once.db")
+        Idempotency(app, f"sqlite:///{folder}/once.db")
 
         @app.post("/")
         @once

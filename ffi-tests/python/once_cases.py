@@ -185,7 +185,8 @@ class Commits(Views):
         """An earlier release reads only the record, and repeats the view while that record is open."""
         path = self.serve(self.order, only_database=True)
         self.pay(path, "0")  # This creates the tables.
-        with mock.patch.object(Work, "_settle"):
+        # A crash releases the lease's lock file, and settles nothing.
+        with mock.patch.object(Work, "_settle", lambda work, *_: work._lease.end()):
             self.pay(path)
         self.assertEqual([state for (state,) in self.sql("SELECT state FROM onceflight_records")], [2, 2])
         self.assertEqual(self.pay(path).text, "tea 2")

@@ -76,8 +76,9 @@ class Runs(unittest.TestCase):
             self.assertEqual(gate.calls, 1)
             self.assertEqual(table.stats()[:5], (1, 200, 0, 0, 0))
             loop = asyncio.get_running_loop()
-            watched = loop.remove_reader(table._pumps[loop]._queue.fd)
-            self.assertFalse(watched, "nobody waits, so nothing is watched")
+            if isinstance(loop, asyncio.SelectorEventLoop):
+                watched = loop.remove_reader(table._pumps[loop]._queue.fd)
+                self.assertFalse(watched, "nobody waits, so nothing is watched")
 
     @bounded
     async def test_tasks_that_begin_together_share_work_that_never_suspends(self):

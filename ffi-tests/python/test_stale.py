@@ -253,10 +253,11 @@ class Stores(Sqlite, Cases, unittest.TestCase):
 
     def test_table_can_be_sent_to_a_process_pool(self):
         table, key = self.table(serializer=json, completed_ttl=LONG), self.key()
-        with tempfile.NamedTemporaryFile() as calls:
+        with tempfile.TemporaryDirectory() as directory:
+            calls = Path(directory, "calls")
             with ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as pool:
-                results = list(pool.map(count_in_worker, [table] * 6, [key] * 6, [calls.name] * 6))
-            self.assertEqual(([result for result, *_ in results], calls.read()), ([[1, 2]] * 6, b"x"))
+                results = list(pool.map(count_in_worker, [table] * 6, [key] * 6, [calls] * 6))
+            self.assertEqual(([result for result, *_ in results], calls.read_text()), ([[1, 2]] * 6, "x"))
         self.assertEqual(len({tuple(where) for _, *where in results}), len({process for *_, process in results}))
 
     def test_old_result_survives_a_process_killed_during_a_refresh(self):
@@ -288,7 +289,7 @@ class Pickling(Sqlite, unittest.TestCase):
 
     def test_unavailable_store_fails_the_call_and_not_unpickling(self):
         table = self.table()
-        packed = pickle.dumps(table).replace(b"/a table.db", b"/a/table.db")
+        packed = pickle.dumps(table).replace(b"a table.db", b"a/table.db")
         self.assertRaises(onceflight.OnceflightError, pickle.loads(packed).run, "k", str)
 
 

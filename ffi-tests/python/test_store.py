@@ -363,13 +363,15 @@ class Processes(Sqlite, unittest.TestCase):
             self.table().run(key, lambda: None, fingerprint=b"another payload")
 
     def test_many_processes_one_execution(self):
-        with tempfile.NamedTemporaryFile("r") as executed:
-            arguments = ("-c", RACER, self.url, self.key(), executed.name)
+        with tempfile.TemporaryDirectory() as directory:
+            executed = os.path.join(directory, "executed")
+            arguments = ("-c", RACER, self.url, self.key(), executed)
             processes = [python(*arguments) for _ in range(4)]
             told = [process.communicate(timeout=PATIENCE) for process in processes]
             self.assertEqual([err for _, err in told], [""] * 4)
             self.assertEqual(len({out for out, _ in told}), 1, told)
-            self.assertEqual(len(executed.read().splitlines()), 5)
+            with open(executed) as file:
+                self.assertEqual(len(file.readlines()), 5)
 
     def test_spawned_workers_open_their_own(self):
         context, key = multiprocessing.get_context("spawn"), self.key()
@@ -510,7 +512,9 @@ class FakeRedis:
                 connection.sendall(info if b"INFO" in asked else b"+PONG\r\n")
 
     def close(self):
-        self.socket.shutdown(socket.SHUT_RDWR)
+        # Linux needs the shutdown to end a blocked accept(). Other systems reject it for a listening socket.
+        with contextlib.suppress(OSError):
+            self.socket.shutdown(socket.SHUT_RDWR)
         self.socket.close()
         for connection in self.connections:
             connection.close()

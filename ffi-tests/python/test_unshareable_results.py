@@ -247,10 +247,10 @@ def report(*fields):
 @on_every_store
 class StoredValues(Sqlite, unittest.TestCase):
     def test_completed_process_is_stored(self):
-        key, command = self.key(), [sys.executable, "-c", "print(7); exit(3)"]
+        key, command = self.key(), [sys.executable, "-c", "print(7, end=''); exit(3)"]
         for work in (lambda: subprocess.run(command, capture_output=True), self.fail):
             done = self.table().run(key, work)
-            self.assertEqual((done.args, done.returncode, done.stdout, done.stderr), (command, 3, b"7\n", b""))
+            self.assertEqual((done.args, done.returncode, done.stdout, done.stderr), (command, 3, b"7", b""))
 
     def test_simple_values_bypass_a_failing_serializer(self):
         for value in (None, 7, True):

@@ -262,8 +262,10 @@ fn background_threads_block_signals() {
     for status in own() {
         let blocked = status.lines().find_map(|line| line.strip_prefix("SigBlk:\t")).unwrap();
         let blocked = u64::from_str_radix(blocked, 16).unwrap();
-        // SIGKILL, SIGSTOP and the C library's two internal signals cannot be blocked.
-        let blockable = !(1 << 8 | 1 << 18 | 1 << 31 | 1 << 32);
+        // SIGKILL, SIGSTOP and the C library's internal signals cannot be blocked. Those are 32 and
+        // 33 in glibc, and also 34 in musl.
+        let internal = if cfg!(target_env = "musl") { 0b111 << 31 } else { 0b11 << 31 };
+        let blockable = !(1 << 8 | 1 << 18 | internal);
         assert_eq!(blockable, blocked & blockable, "{blocked:x}");
     }
     drop(late);
