@@ -15,10 +15,7 @@ step_rust() { cargo test "${rust_options[@]}" --test table; }
 
 step_c() { install_library && ffi-tests/run.sh "$prefix/lib" musl; }
 
-step_python() {
-    install_library &&
-        ONCEFLIGHT_LIBRARY=$prefix/lib/libonceflight.so PYTHONPATH=$platforms/python-packages "$python" scripts/platforms/python_tests.py
-}
+step_python() { install_library && ONCEFLIGHT_LIBRARY=$prefix/lib/libonceflight.so "$python" scripts/platforms/python_tests.py; }
 
 step_contract() {
     local flags=(-Iinclude -L"$prefix/lib" -lonceflight "-Wl,-rpath,$prefix/lib")
@@ -31,10 +28,10 @@ step_contract() {
 
 pip_builds_from_git() {
     make_repository &&
-        PYTHONPATH=$platforms/python-packages "$python" -m pip wheel --no-index --no-build-isolation --wheel-dir "$work/wheels" \
+        "$python" -m pip wheel --no-index --no-build-isolation --wheel-dir "$work/wheels" \
             "git+file://$work/repository#subdirectory=python" &&
         ls "$work"/wheels/*-musllinux_1_2_x86_64.whl &&
-        PYTHONPATH=$platforms/python-packages "$python" -m pip install --no-index --target "$work/site" "$work"/wheels/*.whl
+        "$python" -m pip install --no-index --target "$work/site" "$work"/wheels/*.whl
 }
 
 step_pip() {

@@ -84,18 +84,24 @@ _ctypes $(cd Modules && echo _ctypes/{_ctypes,callbacks,callproc,stgdict,cfield}
 _sqlite3 $(cd Modules && echo _sqlite/*.c) -lsqlite3
 zlib zlibmodule.c -lz
 END
-    ./configure --quiet --prefix="$platforms/musl-python" --build=x86_64-linux-musl CC=musl-gcc OPT=-O0 \
+    # musl gives threads 128 KiB of stack, which is too little for Python. Its images for Alpine raise that to 1 MiB.
+    ./configure --quiet --prefix="$platforms/musl-python" --build=x86_64-linux-musl CC=musl-gcc \
+        OPT="-O0 -DTHREAD_STACK_SIZE=0x100000" \
         CPPFLAGS="-I$work/include -DHAVE_FFI_PREP_CIF_VAR -DHAVE_FFI_PREP_CLOSURE_LOC -DHAVE_FFI_CLOSURE_ALLOC" \
         LDFLAGS="-L$work/lib" LIBS="$work/lib/glibc_functions.o" --disable-test-modules --without-ensurepip --without-pkg-config
     make --silent --jobs 2
     make --silent bininstall libinstall sharedinstall inclinstall COMPILEALL_OPTS='-x .' >/dev/null
 )
 
-# Both Pythons share these packages, which are pure Python.
-install_python_packages() {
-    "$platforms/zig/bin/pip" install --quiet --no-compile --upgrade --target "$platforms/python-packages" \
-        --requirement scripts/platforms/packages.txt
+# The host's pip installs the packages, because the musl Python lacks TLS and Wine lacks the host's pip configuration.
+install_packages() { # SITE_PACKAGES WHEEL_TAG...
+    local tags=("${@:2}")
+    rm -rf "$1"
+    "$platforms/zig/bin/pip" install --quiet --no-compile --target "$1" --python-version 3.11 --only-binary :all: \
+        "${tags[@]/#/--platform=}" --requirement scripts/platforms/packages.txt
 }
+install_windows_packages() { install_packages "$platforms/windows-python/Lib/site-packages" win_amd64; }
+install_musl_packages() { install_packages "$platforms/musl-python/lib/python3.11/site-packages" musllinux_1_{1,2}_x86_64; }
 
 # once FUNCTION [ARGUMENT] runs the function unless an earlier run has finished it.
 once() {
@@ -113,11 +119,14 @@ write_program musl-zig-c++ "$zig c++ -- -target x86_64-linux-musl -dynamic -fno-
 write_program macos-cc "$zig cc -- -target aarch64-macos.11.0 -fno-sanitize=all"
 write_program macos-c++ "$zig c++ -- -target aarch64-macos.11.0 -fno-sanitize=all"
 write_program zig-ar "$zig ar --"
+# CMake supports an rpath on macOS only if this program reports a version that has one.
+write_program sw_vers "sh -c 'echo 11.0'"
 once install_rust
 packaging/zig_tools.sh "$platforms/zig"
 once install_std x86_64-pc-windows-gnu
 once install_std x86_64-unknown-linux-musl
 once install_windows_python
 once install_wine_prefix
-once install_python_packages
+once install_windows_packages
 once install_musl_python
+once install_musl_packages

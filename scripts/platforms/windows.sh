@@ -9,7 +9,7 @@ cc=x86_64-w64-mingw32-gcc-posix cxx=x86_64-w64-mingw32-g++-posix
 python=$platforms/windows-python/python.exe
 rust_options=(--locked --release --features "stores tls")
 # Wine maps the root directory to the drive Z.
-export ONCEFLIGHT_LIBRARY=Z:$built/onceflight.dll PYTHONPATH=Z:$platforms/python-packages
+export ONCEFLIGHT_LIBRARY=Z:$built/onceflight.dll
 
 build_library() { cargo build --locked --release --package onceflight-c; }
 build_rust_adapter() { cargo build "${rust_options[@]}" --example contract_adapter; }
