@@ -70,6 +70,9 @@ use super::key::text;
 /// | `:expires` | When the response expires, in the unit of `:wall`. NULL is never |
 /// | `:status`, `:body` | The response: a 32-bit integer, and bytes that are not NULL |
 ///
+/// On macOS, `:boot` is the sysctl `kern.bootsessionuuid` and `:now` is CLOCK_MONOTONIC. On
+/// Windows, `:boot` is all zeros and `:now` counts from the Unix epoch.
+///
 /// @retval ONCEFLIGHT_E_INVALID There is no such statement.
 /// @retval ONCEFLIGHT_E_UNSUPPORTED The store has no SQL, or the library was built without it.
 /// @retval ONCEFLIGHT_E_STORE The store is unreachable.
