@@ -171,7 +171,9 @@ c_and_cpp_programs() {
 
 # These programs take the URL of a table.
 durable_programs() {
-    local test as url
+    local test as url runner=$runner
+    # An optimised library must fit in the stack that musl gives to a thread.
+    [[ $mode != all ]] || runner+=" prlimit --stack=$((128 * 1024))"
     for test in $durable_tests; do
         as=c99
         [[ $test != cpp/* ]] || as=c++17
