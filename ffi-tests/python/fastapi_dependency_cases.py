@@ -211,6 +211,15 @@ class Locks(Clinic):
                 self.after_check = lambda: self.overtake_once(lambda: self.book("2"))
                 self.assert_second_tab_is_rejected(self.book())
 
+    def test_an_overtaken_tab_does_not_charge_if_pythons_monotonic_clock_is_coarse(self):
+        """On Windows before Python 3.13, a whole request can fit between two ticks of that clock."""
+        self.serve_payment("order {slot}")
+        self.after_check = lambda: self.overtake_once(lambda: self.book("2"))
+        precise = time.monotonic
+        with mock.patch.object(time, "monotonic", lambda: precise() // 5 * 5):
+            response = self.book()
+        self.assert_second_tab_is_rejected(response)
+
     def test_a_tab_that_waits_for_the_lock_does_not_charge_whatever_the_clocks_say(self):
         self.options = {"wait": PATIENCE}
         self.setUp()

@@ -1,17 +1,38 @@
-"""The clock that the native library uses for TTLs (see ``src/platform/clock.rs``).
+"""The clocks that the native library uses (see ``src/platform/clock.rs``), in seconds.
 
-``time.monotonic`` stops while a machine is suspended, so a result that is timed by it would outlive its TTL.
+``now`` is monotonic, and ``wall`` is the Unix time. The usual functions cannot replace them. ``time.monotonic`` stops
+while a machine is suspended, so a result that is timed by it would outlive its TTL. On Windows before Python 3.13, it
+and ``time.time`` also advance only every 16 ms, which is too coarse to put two requests in order.
 """
 
 from __future__ import annotations
 
+import ctypes
 import sys
 import time
 from functools import partial
 from typing import Callable
 
 now: Callable[[], float]
+
 if sys.platform == "win32":
+    _TICKS_PER_SECOND = 10_000_000
+    _SECONDS_FROM_1601_TO_1970 = 11_644_473_600
+    _get_system_time = ctypes.WinDLL("kernel32").GetSystemTimePreciseAsFileTime
+
     now = time.perf_counter
+
+    def wall() -> float:
+        ticks = ctypes.c_uint64()
+        _get_system_time(ctypes.byref(ticks))
+        return ticks.value / _TICKS_PER_SECOND - _SECONDS_FROM_1601_TO_1970
+
 else:
-    now = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+    if hasattr(time, "clock_gettime"):
+        now = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+    else:
+        # A Python that was built for macOS 10.9 has no other monotonic clock.
+        now = time.monotonic
+
+    def wall() -> float:
+        return time.time()

@@ -20,10 +20,10 @@ from __future__ import annotations
 
 import hashlib
 import os
-import time
 from typing import Optional
 from uuid import UUID, uuid4
 
+from .._common import clock
 from . import leases
 from .records import Name, Records, SqlLead
 
@@ -46,7 +46,7 @@ class Attempts:
     is_key_used = False
     """Whether the view has asked for the provider key."""
     checked_at: Optional[float] = None
-    """The ``time.monotonic`` value at which the request began to validate data, if it did so without the lock."""
+    """The ``clock.now`` value at which the request began to validate data, if it did so without the lock."""
     is_overtaken = False
     """Whether ``load`` found that another view gave up the lock after ``checked_at``."""
 
@@ -78,7 +78,7 @@ class Attempts:
             return False
         now = records.now()
         # The age is measured after the query, so that the checks never appear more recent than they are.
-        age = time.monotonic() - self.checked_at
+        age = clock.now() - self.checked_at
         return now - age < float(fields[2]) < now + 2 * leases.LEASE
 
     @property

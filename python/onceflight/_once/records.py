@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import ctypes
 import math
-import time
 from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple, Union
 
+from .._common import clock
 from .._http.rules import KEEP, MAY_HAVE_HAPPENED, NOTHING_HAPPENED, Verdict
 from .._native import PENDING, check, quick
 from ..errors import InvalidArgument, Mismatch, StoreFailed, Timeout, Unknown
@@ -177,7 +177,7 @@ class Records:
     def now(self) -> float:
         """Returns the Unix time by the database's clock, which is the only clock that all workers share."""
         if self.dialect == "sqlite":
-            return time.time()
+            return clock.wall()
         rows = self.execute(_MYSQL_MICROSECONDS if self.dialect in MYSQL else _POSTGRES_MICROSECONDS, {})
         assert not isinstance(rows, int), "both queries return rows"
         return int(rows[0][0]) / 1e6

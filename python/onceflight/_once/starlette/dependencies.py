@@ -8,7 +8,6 @@ because it may have found an order unpaid that the lock's holder was about to pa
 from __future__ import annotations
 
 import inspect
-import time
 from inspect import Parameter, Signature
 from typing import Any, Callable, Iterator, NamedTuple, Optional, Tuple
 
@@ -16,6 +15,7 @@ from fastapi import params
 from starlette.requests import Request
 from typing_extensions import Annotated, get_args, get_origin
 
+from ..._common import clock
 from ..._http.rules import OFF, requirement_of
 from ..policy import Policy
 from .endpoint import BEFORE_CHECKS, CHECKED_AT, is_session_type
@@ -54,7 +54,7 @@ def with_hook(view: Callable[..., Any], policy: Policy, signature: Signature, us
         return signature
 
     async def before_checks(request: Request) -> None:
-        request.scope[CHECKED_AT] = time.monotonic()
+        request.scope[CHECKED_AT] = clock.now()
         if requirement_of(request.method) != OFF:
             await capture(request, policy)
 
