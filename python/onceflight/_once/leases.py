@@ -106,23 +106,24 @@ def _path(database: str, epoch: int) -> str:
 
 
 if sys.platform == "win32":
-    _ERROR_SHARING_VIOLATION = 32
+    import msvcrt
 
     def _lock_file(file: IO[bytes]) -> None:
-        """Does nothing. Windows refuses to remove an open file, so opening the file has already locked it."""
+        msvcrt.locking(file.fileno(), msvcrt.LK_LOCK, 1)
 
     def _unlock_file(file: IO[bytes]) -> None:
+        # Windows cannot remove an open file.
         file.close()
         with suppress(OSError):
             os.unlink(file.name)
 
     def _remove_unless_locked(path: str) -> None:
-        try:
-            os.unlink(path)
-        except PermissionError as error:
-            if error.winerror == _ERROR_SHARING_VIOLATION:
+        with open(path, "rb") as file:
+            try:
+                msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)
+            except OSError as error:  # The error's code depends on the C runtime.
                 raise BlockingIOError(path) from error
-            raise
+        os.unlink(path)
 
 else:
     import fcntl
