@@ -152,14 +152,15 @@ class _SocketReader:
         weakref.finalize(self, self._socket.close)
 
     def start(self, loop: asyncio.AbstractEventLoop, drain: Callable[[], None]) -> None:
-        """Calls ``drain`` after each read, until ``stop`` is called."""
+        """Reads until ``stop`` is called, and calls ``drain`` after each read."""
 
         def on_read(read: asyncio.Task[bytes]) -> None:
             # A program that cancels all tasks also cancels the read. It is restarted, because a task that ignores its
             # own cancellation would otherwise wait forever.
             if read is self._read:
                 self.start(loop, drain)
-                drain()
+            # A read that `stop` has cancelled may already have consumed the only signal for a later wait.
+            drain()
 
         self.stop()
         self._read = loop.create_task(loop.sock_recv(self._socket, 8))
