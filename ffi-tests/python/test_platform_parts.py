@@ -1,12 +1,18 @@
-"""Tests the parts of the package that have a separate implementation on Windows."""
+"""Tests the parts of the package that have a separate implementation on Windows or macOS."""
 
 import asyncio
 import os
+import socket
+import stat
 import subprocess
+import sys
+import time
 import unittest
 
-from onceflight import Table
+from onceflight import StoreFailed, Table
+from onceflight._common import clock
 from onceflight._once import leases
+from onceflight._table.event_pump import _SocketReader
 
 from stores import Sqlite
 from support import PATIENCE, python
@@ -51,6 +57,57 @@ class LockFiles(Sqlite, unittest.TestCase):
         self.assertFalse(leases.is_locked(self.path, 7))
         self.assertEqual(os.listdir(os.path.dirname(self.path)), [])
 
+    def test_a_lock_is_seen_without_permission_to_remove_its_file(self):
+        self.start_leader()
+        lock_file = f"{self.path}-onceflight-7"
+        os.chmod(lock_file, stat.S_IREAD)
+        self.addCleanup(os.chmod, lock_file, stat.S_IREAD | stat.S_IWRITE)
+        self.assertTrue(leases.is_locked(self.path, 7))
+
+
+class SqlitePaths(Sqlite, unittest.TestCase):
+    def test_a_file_with_a_second_name_is_rejected(self):
+        self.table().close()
+        os.link(self.path, f"{self.path}.link")
+        with self.assertRaisesRegex(StoreFailed, "hard link"):
+            Table(f"{self.url}.link")
+
+    def test_a_name_outside_the_code_page_is_kept(self):
+        path = os.path.join(os.path.dirname(self.path), "ключи 鍵.db")
+        with Table(f"sqlite:{path}") as table:
+            self.assertEqual(table.run("k", lambda: 1), 1)
+        self.assertIn("ключи 鍵.db", os.listdir(os.path.dirname(path)))
+
+    @unittest.skipUnless(sys.platform == "win32", "only Windows has verbatim paths")
+    def test_a_verbatim_path_names_the_same_file(self):
+        with Table(f"sqlite:\\\\?\\{self.path}") as table:
+            table.run("k", lambda: 1)
+        self.assertEqual(self.table().run("k", self.fail), 1)
+
+
+class Clocks(unittest.TestCase):
+    def test_the_wall_clock_is_the_unix_time(self):
+        before, wall, after = time.time(), clock.wall(), time.time()
+        self.assertTrue(before - 1 < wall < after + 1, (before, wall, after))
+
+    def test_both_clocks_resolve_less_than_a_millisecond(self):
+        def step(read):
+            start = read()
+            while (later := read()) == start:
+                pass
+            return later - start
+
+        for read in clock.now, clock.wall:
+            self.assertTrue(any(step(read) < 0.0005 for _ in range(1000)), read)
+
+    def test_the_package_works_without_clock_gettime(self):
+        program = (
+            "import time; vars(time).pop('clock_gettime', None); import onceflight;"
+            "print(onceflight.Table(completed_ttl=60).run('k', lambda: 7))"
+        )
+        with python("-c", program) as child:
+            self.assertEqual(child.communicate(timeout=PATIENCE), ("7\n", ""))
+
 
 class DefaultEventLoop(unittest.TestCase):
     async def follow(self, table, key, before_completion):
@@ -83,3 +140,18 @@ class DefaultEventLoop(unittest.TestCase):
 
         with Table() as table:
             asyncio.run(self.follow(table, "key", cancel_others))
+
+    def test_a_signal_is_not_lost_with_a_cancelled_read(self):
+        async def main(queue):
+            reader, drained = _SocketReader(queue.fileno()), asyncio.Event()
+            queue.send(b"!")
+            reader.start(asyncio.get_running_loop(), drained.set)
+            await asyncio.sleep(0)  # The read consumes the byte, but its callback has not run yet.
+            reader.start(asyncio.get_running_loop(), drained.set)
+            await asyncio.wait_for(drained.wait(), PATIENCE)
+            reader.stop()
+
+        with socket.socket(type=socket.SOCK_DGRAM) as queue:
+            queue.bind(("127.0.0.1", 0))
+            queue.connect(queue.getsockname())
+            asyncio.run(main(queue))

@@ -7,6 +7,8 @@ pub(crate) mod clock;
 #[cfg(feature = "capi-core")]
 pub(crate) mod dylib;
 mod exit;
+#[cfg(feature = "sqlite")]
+pub(crate) mod file;
 pub(crate) mod fork;
 #[cfg(feature = "capi-core")]
 pub(crate) mod notifier;

@@ -73,7 +73,6 @@ mod group_commit;
 mod listener;
 mod many;
 mod ops;
-#[cfg(unix)]
 mod path_checks;
 #[cfg(unix)]
 mod permissions;
@@ -145,7 +144,9 @@ pub struct SqliteStore {
 /// Returns whether a path looks like another library's URL syntax, such as `//keys.db`,
 /// `///keys.db` or `keys.db?mode=ro`.
 fn looks_like_url(path: &str) -> bool {
-    path.starts_with("//") || path.contains('?')
+    // `Path::canonicalize` returns paths with this prefix on Windows.
+    const VERBATIM: &str = r"\\?\";
+    path.starts_with("//") || path.trim_start_matches(VERBATIM).contains('?')
 }
 
 impl SqliteStore {

@@ -3,9 +3,6 @@
 //! SQLite puts the WAL next to the path by which it opened the file. A file with two paths has two
 //! WALs, so processes would miss each other's commits and could lead the same key.
 
-use std::fs::Metadata;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::connection::has_wal;
@@ -14,10 +11,10 @@ use crate::error::Error;
 /// Checks for hard links and bind mounts. `path` must be absolute and free of symbolic links, which
 /// SQLite resolves itself. Hard links are accepted if the file is opened read-only and has no WAL,
 /// because incremental backups often link to the previous day's file.
-pub(super) fn check(path: &Path, metadata: &Metadata, read_only: bool) -> Result<(), Error> {
+pub(super) fn check(path: &Path, link_count: u64, read_only: bool) -> Result<(), Error> {
     let refused =
         |why| Err(Error::store(format!("{} can't be shared safely: {why}", path.display())));
-    if metadata.nlink() > 1 && (!read_only || has_wal(path)) {
+    if link_count > 1 && (!read_only || has_wal(path)) {
         return refused(
             "it has another name (a hard link), and a process that opens it by that name uses another write-ahead log; copy the file, and \
              delete the other name",
@@ -37,7 +34,7 @@ pub(super) fn check(path: &Path, metadata: &Metadata, read_only: bool) -> Result
 /// Returns whether `path` itself is a mount point, given the contents of Linux's `mountinfo`.
 fn is_mounted(path: &Path, mounts: &[u8]) -> bool {
     let mut name = Vec::new(); // The path with mountinfo's escapes.
-    for &byte in path.as_os_str().as_bytes() {
+    for &byte in path.as_os_str().as_encoded_bytes() {
         match byte {
             b' ' | b'\t' | b'\n' | b'\\' => name.extend(format!("\\{byte:03o}").bytes()),
             _ => name.push(byte),

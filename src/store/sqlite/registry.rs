@@ -21,9 +21,11 @@ use std::sync::{Arc, Weak};
 use rusqlite::{Connection, OpenFlags};
 
 use super::fault::{FLAGS, SqliteFault};
+use super::path_checks;
 #[cfg(unix)]
-use super::{path_checks, permissions};
+use super::permissions;
 use crate::error::{Error, ErrorKind};
+use crate::platform::file::link_count;
 use crate::platform::fork;
 use crate::platform::sync::{AtomicUsize, MutexGuard, StaticMutex, static_mutex};
 
@@ -179,7 +181,6 @@ fn forked(what: &str) -> Error {
 }
 
 /// Creates the file if it is missing, and returns its canonical path and identity.
-#[cfg_attr(not(unix), allow(unused_variables))]
 fn create_and_identify(path: &Path, read_only: bool) -> Result<(PathBuf, FileIdentity), Error> {
     let unusable = |error: std::io::Error| {
         Error::store(format!("{} can't be used: {error}", path.display())).with_source(error)
@@ -198,8 +199,7 @@ fn create_and_identify(path: &Path, read_only: bool) -> Result<(PathBuf, FileIde
             .map_err(|error| SqliteFault::Sqlite(error).into_error(&absolute))?;
     }
     let absolute = absolute.canonicalize().map_err(unusable)?;
-    #[cfg(unix)]
-    path_checks::check(&absolute, &std::fs::metadata(&absolute).map_err(unusable)?, read_only)?;
+    path_checks::check(&absolute, link_count(&absolute).map_err(unusable)?, read_only)?;
     let identity = identify(&absolute).map_err(unusable)?;
     Ok((absolute, identity))
 }

@@ -58,7 +58,7 @@ macro_rules! expires {
 }
 
 /// SQL condition: the record has expired. The condition is false while the lease is valid, so a
-/// wall clock jump cannot end a lease.
+/// wall clock jump cannot end a lease, except on Windows, where `:now` is the wall clock too.
 macro_rules! expired {
     () => {
         concat!("(ifnull(", expires!(), " <= :wall, 0) AND NOT ", live!(), ")")

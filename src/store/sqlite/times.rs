@@ -12,7 +12,7 @@ pub(super) const MAX_MILLIS: i64 = 1 << 53;
 pub(super) struct Times {
     /// The boot that `uptime` counts from.
     pub(super) boot: [u8; 16],
-    /// Nanoseconds since boot, for leases. This clock cannot be adjusted.
+    /// Nanoseconds since boot, for leases. Except on Windows, this clock cannot be adjusted.
     pub(super) uptime: i64,
     /// Milliseconds since the Unix epoch, for retention across reboots.
     pub(super) wall: i64,
