@@ -26,10 +26,16 @@ if(NOT ONCEFLIGHT_CARGO)
     "Install Rust from https://rustup.rs, or set ONCEFLIGHT_CARGO.")
 endif()
 
+# CMake's variable MSVC is false for clang.exe, although that compiler uses Microsoft's libraries too.
+set(has_msvc_abi FALSE)
+if(WIN32 AND NOT MINGW)
+  set(has_msvc_abi TRUE)
+endif()
+
 # The names of the libraries that Cargo builds, and what a program needs besides the static one.
 set(static_name libonceflight.a)
 set(static_options "")
-if(MSVC)
+if(has_msvc_abi)
   set(shared_name onceflight.dll)
   set(implib_name onceflight.dll.lib)
   set(static_name onceflight.lib)
@@ -79,7 +85,7 @@ elseif(CMAKE_CROSSCOMPILING)
     "for example to aarch64-unknown-linux-gnu.")
 endif()
 # The compilers of Microsoft and Apple need SDK paths, which Cargo sets up when it finds them itself.
-if(MSVC OR (APPLE AND CMAKE_HOST_APPLE))
+if(has_msvc_abi OR (APPLE AND CMAKE_HOST_APPLE))
   set(environment "")
 endif()
 string(REGEX REPLACE "^dev$" debug profile_dir "${ONCEFLIGHT_CARGO_PROFILE}")

@@ -83,6 +83,13 @@
 
 #include "onceflight.h"
 
+// MSVC warns about attributes that it doesn't know.
+#ifdef __GNUC__
+#define ONCEFLIGHT_COLD [[gnu::cold]]
+#else
+#define ONCEFLIGHT_COLD
+#endif
+
 // These macros propagate errors both with and without exceptions. FAIL exits the function with an
 // error. TRY exits the function if a call has failed. LET is like TRY, and also binds the call's
 // value to a name.
@@ -653,7 +660,7 @@ inline std::string last_error(std::int32_t code)
 
 /// Fails with the calling thread's last error. This is a separate function so that `check` can be
 /// inlined.
-[[gnu::cold]] inline Fallible<void> fail_with(std::int32_t code)
+ONCEFLIGHT_COLD inline Fallible<void> fail_with(std::int32_t code)
 {
     ONCEFLIGHT_FAIL(Error(code, last_error(code)));
 }
@@ -1682,7 +1689,7 @@ inline constexpr std::int32_t failed_status = 0x6661696c; // "fail"
 
 /// Throws or returns the leader's error, which the response describes. This is a separate function
 /// so that `check_failure` can be inlined.
-[[gnu::cold]] inline Fallible<void> fail_with_leader_error(const Response &response)
+ONCEFLIGHT_COLD inline Fallible<void> fail_with_leader_error(const Response &response)
 {
     if (const auto failure = Shared::get<Failure>(response.get()))
 #if ONCEFLIGHT_EXCEPTIONS
@@ -1748,7 +1755,7 @@ inline std::optional<Body> copy_body(const Response &response)
 }
 
 /// Like `copy_body`, but fails if the response has an object of another type.
-[[gnu::cold]] inline Fallible<Body> body_of_object(const Response &response)
+ONCEFLIGHT_COLD inline Fallible<Body> body_of_object(const Response &response)
 {
     auto body = copy_body(response);
     if (!body)
@@ -1809,7 +1816,7 @@ Fallible<std::shared_ptr<const T>> object_of(const Response &response)
 
 /// Creates a response that has the bytes of a Body. Only a table can create responses, so the bytes
 /// pass through a temporary one.
-[[gnu::cold]] inline Fallible<Response> to_response(const Body &body)
+ONCEFLIGHT_COLD inline Fallible<Response> to_response(const Body &body)
 {
     ONCEFLIGHT_LET(table, Table::create(Options().completed_ttl(forever).max_completed_bytes(ONCEFLIGHT_FOREVER)));
     onceflight_response *response = nullptr;
@@ -2246,6 +2253,7 @@ inline Fallible<onceflight_stats> Table::stats() const
 
 } // namespace onceflight
 
+#undef ONCEFLIGHT_COLD
 #undef ONCEFLIGHT_FAIL
 #undef ONCEFLIGHT_TRY
 #undef ONCEFLIGHT_LET

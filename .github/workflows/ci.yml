@@ -46,9 +46,12 @@ jobs:
       - run: cargo build --locked --package onceflight-c
       - run: python -m pip install --requirement scripts/platforms/packages.txt
       - run: python scripts/platforms/python_tests.py
-      - run: cmake -S ffi-tests/install/fetch -B target/fetch -DREPOSITORY=unused -DFETCHCONTENT_SOURCE_DIR_ONCEFLIGHT="$PWD" -DONCEFLIGHT_FEATURES=full
+      - run: cmake -S ffi-tests/install/fetch -B target/fetch -DREPOSITORY=unused -DFETCHCONTENT_SOURCE_DIR_ONCEFLIGHT="$PWD" -DONCEFLIGHT_FEATURES=full -DONCEFLIGHT_INSTALL=ON
       - run: cmake --build target/fetch --config Release
       - run: ctest --test-dir target/fetch --build-config Release --output-on-failure
+      - run: cmake --install target/fetch --config Release --prefix "$PWD/target/prefix"
+      - run: cmake -S ffi-tests/install/program -B target/program -DCMAKE_PREFIX_PATH="$PWD/target/prefix"
+      - run: cmake --build target/program --config Release
 
   release-linux:
     if: github.ref_type == 'tag'
@@ -83,6 +86,8 @@ jobs:
       - run: cmake -S . -B target/cmake
       - run: cmake --build target/cmake --config Release
       - run: cmake --install target/cmake --config Release --prefix "$PWD/$NAME"
+      - run: cmake -S ffi-tests/install/program -B target/program -DCMAKE_PREFIX_PATH="$PWD/$NAME"
+      - run: cmake --build target/program --config Release
       - run: python packaging/notices.py "$NAME/share/doc/onceflight/THIRD-PARTY-NOTICES.txt" --package onceflight-c
       - run: cp LICENSE-* "$NAME/share/doc/onceflight"
       - run: tar -czf "target/dist/$NAME.tar.gz" "$NAME"
