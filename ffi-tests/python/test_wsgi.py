@@ -711,8 +711,10 @@ class Stores(Case):
         self.assertEqual((app.executions, len(logs.output)), ([], 1))
 
     def test_no_request_waits_for_a_store_that_is_starting(self):
-        with socket.socket() as taken:  # and nobody listens
+        # The port stays in use by a connection, because macOS doesn't refuse connections to a socket that is only bound.
+        with socket.create_server(("127.0.0.1", 0)) as other, socket.socket() as taken:
             taken.bind(("127.0.0.1", 0))
+            taken.connect(other.getsockname())
             served = Idempotency(App(), f"redis://127.0.0.1:{taken.getsockname()[1]}", store_timeout=PATIENCE)
             began = time.monotonic()
             with self.assertLogs("onceflight.wsgi", "ERROR"):

@@ -412,7 +412,8 @@ def raw(name: str) -> Any:
     """A function that ctypes hands its arguments unchecked, so the caller vouches for their types:
     ``bytes`` for a pointer to bytes, ``byref`` for any other pointer, a ctypes object for itself,
     and an ``int`` of at most ``LONGEST`` for any integer. ctypes passes that as a C int, and libffi
-    fills the whole register with it; no function here has more arguments than there are registers.
+    fills the whole register with it. No function here has more arguments than there are registers,
+    except on Windows, where libffi also fills the whole stack slot.
     """
     return ctypes.PyDLL(_path)[f"onceflight_{name}"]
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from fnmatch import fnmatchcase
-from importlib.util import find_spec
 
 import pytest
 
@@ -15,7 +14,6 @@ EVERYWHERE = {
         flask_cases::test_an_unreachable_database_is_reported_as_unavailable
     """,
 }
-WITHOUT_SSL = {"AnyIO needs the ssl module, which this Python lacks": "fastapi_*::*"}
 MACOS = {"on macOS, another copy of SQLite releases the store's locks": "test_sqlite_file_locks::*"}
 WINDOWS = {
     "calls fork": """
@@ -60,11 +58,7 @@ WINDOWS = {
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    skips = {
-        **EVERYWHERE,
-        **({} if find_spec("_ssl") else WITHOUT_SSL),
-        **{"darwin": MACOS, "win32": WINDOWS}.get(sys.platform, {}),
-    }
+    skips = {**EVERYWHERE, **{"darwin": MACOS, "win32": WINDOWS}.get(sys.platform, {})}
     for item in items:
         name = f"{item.path.stem}::{item.name}"
         for reason, patterns in skips.items():

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -40,6 +41,9 @@ def main() -> int:
     failed = False
     # Each file has its own process, because many tests change global state.
     for name in sys.argv[1:] or PORTABLE:
+        if name.startswith("fastapi_") and not find_spec("_ssl"):
+            print(f"{name}: 0 passed, 1 skipped, because this Python lacks the module ssl", flush=True)
+            continue
         print(name, flush=True)
         result = subprocess.run([*pytest, f"ffi-tests/python/{name}.py"], cwd=ROOT, env=environment)
         failed |= result.returncode != 0
