@@ -14,7 +14,7 @@ from capi import E_WOULD_DEADLOCK
 
 class Names(unittest.TestCase):
     def test_every_function_of_the_header_is_called_somewhere(self):
-        text = "".join(path.read_text() for path in Path(__file__).parent.glob("*.py"))
+        text = "".join(path.read_text("utf-8") for path in Path(__file__).parent.glob("*.py"))
         called = {name for name in header_functions() if f"api.{name}(" in text}
         called |= {f"options_set_{name}" for name in SETTERS}
         self.assertEqual(header_functions() - called, set())
