@@ -134,6 +134,8 @@ fn demo_prints_its_counts_and_exits() {
         assert!(printed.contains(line), "{printed}");
     }
     assert!(!printed.contains('\x1b'), "not a terminal: {printed}");
+    let log = String::from_utf8(output.stderr).unwrap();
+    assert!(!log.contains("weigher"), "a user cannot configure the internal tables: {log}");
 }
 
 #[test]

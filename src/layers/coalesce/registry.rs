@@ -49,13 +49,12 @@ pub(super) struct Registry {
 
 impl Registry {
     pub fn new(settings: &Settings) -> Arc<Self> {
-        let table = DedupTable::<FetchKey, Arc<Fetch>>::builder()
-            .max_completed(settings.max_in_flight)
-            .max_bytes(settings.memory.limit() / 4);
+        let table =
+            DedupTable::<FetchKey, Arc<Fetch>>::builder().max_completed(settings.max_in_flight);
         let table = if settings.window.is_zero() {
             table
         } else {
-            table.weigher(|_, fetch| fetch.weight())
+            table.max_bytes(settings.memory.limit() / 4).weigher(|_, fetch| fetch.weight())
         };
         let identity = Mutex::new(Arc::new(settings.identity.clone()));
         let (settings, hints) = (settings.clone(), Hints::new());
