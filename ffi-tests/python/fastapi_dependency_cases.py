@@ -15,6 +15,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 from sqlalchemy.pool import NullPool
 
+from onceflight._common import clock
 from onceflight._once import attempts, leases
 from onceflight._once.records import Records
 from onceflight._once.work import Work
@@ -24,8 +25,8 @@ from capi import PATIENCE, Thread
 
 
 def wrong_clock(seconds):
-    correct = time.time
-    return mock.patch.object(time, "time", lambda: correct() + seconds)
+    correct = clock.wall
+    return mock.patch.object(clock, "wall", lambda: correct() + seconds)
 
 
 class Clinic(Case):
@@ -219,6 +220,16 @@ class Locks(Clinic):
         with mock.patch.object(time, "monotonic", lambda: precise() // 5 * 5):
             response = self.book()
         self.assert_second_tab_is_rejected(response)
+
+    def test_requests_are_accepted_while_a_test_freezes_the_time(self):
+        self.serve(check=lambda: None, lock="slot {slot}", repeatable=True)
+        with mock.patch.object(time, "time", return_value=time.time()):
+            statuses = [self.book(key).status_code for key in ("1", "2", "3")]
+        self.assertEqual(statuses, [201] * 3)
+
+    def test_an_overtaken_tab_does_not_charge_while_a_test_freezes_the_time(self):
+        with mock.patch.object(time, "time", return_value=time.time()):
+            self.test_a_tab_that_is_overtaken_after_its_check_does_not_charge()
 
     def test_a_tab_that_waits_for_the_lock_does_not_charge_whatever_the_clocks_say(self):
         self.options = {"wait": PATIENCE}

@@ -2,7 +2,8 @@
 
 ``now`` is monotonic, and ``wall`` is the Unix time. The usual functions cannot replace them. ``time.monotonic`` stops
 while a machine is suspended, so a result that is timed by it would outlive its TTL. On Windows before Python 3.13, it
-and ``time.time`` also advance only every 16 ms, which is too coarse to put two requests in order.
+and ``time.time`` also advance only every 16 ms, which is too coarse to put two requests in order. An application's
+tests may freeze ``time.time``, which would make all requests appear simultaneous.
 """
 
 from __future__ import annotations
@@ -28,11 +29,23 @@ if sys.platform == "win32":
         return ticks.value / _TICKS_PER_SECOND - _SECONDS_FROM_1601_TO_1970
 
 else:
+    _CLOCK_REALTIME = 0
+    _MACOS_CLOCK_MONOTONIC = 6
+    _Timespec = ctypes.c_long * 2
+    _clock_gettime = ctypes.PyDLL(None).clock_gettime
+
+    def _read(clock_id: int) -> float:
+        timespec = _Timespec()
+        _clock_gettime(clock_id, timespec)
+        seconds, nanoseconds = timespec
+        return float(seconds + nanoseconds / 1e9)
+
     if hasattr(time, "clock_gettime"):
+        # Python's own function is faster than a call through ctypes.
         now = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
     else:
-        # A Python that was built for macOS 10.9 has no other monotonic clock.
-        now = time.monotonic
+        # A Python that was built for macOS 10.9 lacks the function, although the system has it.
+        now = partial(_read, _MACOS_CLOCK_MONOTONIC)
 
     def wall() -> float:
-        return time.time()
+        return _read(_CLOCK_REALTIME)
