@@ -42,7 +42,7 @@ def main() -> int:
     # Each file has its own process, because many tests change global state.
     for name in sys.argv[1:] or PORTABLE:
         if name.startswith("fastapi_") and not find_spec("_ssl"):
-            print(f"{name}: 0 passed, 1 skipped, because this Python lacks the module ssl", flush=True)
+            print(f"{name}: 0 passed, 1 skipped: the whole file, because this Python lacks ssl", flush=True)
             continue
         print(name, flush=True)
         result = subprocess.run([*pytest, f"ffi-tests/python/{name}.py"], cwd=ROOT, env=environment)
