@@ -4,6 +4,7 @@ import functools
 import threading
 import time
 import unittest
+from contextlib import contextmanager
 from typing import Annotated
 from unittest import mock
 
@@ -24,9 +25,15 @@ from onceflight.fastapi import once, provider_key
 from capi import PATIENCE, Thread
 
 
+@contextmanager
 def wrong_clock(seconds):
     correct = clock.wall
-    return mock.patch.object(clock, "wall", lambda: correct() + seconds)
+
+    def wrong():
+        return correct() + seconds
+
+    with mock.patch.object(clock, "wall", wrong), mock.patch.object(time, "time", wrong):
+        yield
 
 
 class Clinic(Case):
