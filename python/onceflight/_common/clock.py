@@ -36,7 +36,8 @@ else:
 
     def _read(clock_id: int) -> float:
         timespec = _Timespec()
-        _clock_gettime(clock_id, timespec)
+        if _clock_gettime(clock_id, timespec) != 0:
+            raise OSError(f"clock_gettime failed for clock {clock_id}")
         seconds, nanoseconds = timespec
         return float(seconds + nanoseconds / 1e9)
 
