@@ -16,10 +16,11 @@
 //! follower blocks. Until an attempt succeeds, the blocking followers fire the events themselves.
 //!
 //! Lock order: the timer's state → the list of running handlers. Neither is held while a handler
-//! runs.
+//! runs or a thread is started. Starting a thread needs the dynamic loader's lock, and a follower
+//! in a plugin's constructor holds that lock while it schedules an event.
 
 use crate::platform::clock::{self, Nanos, Timestamp};
-use crate::platform::sync::{Condvar, Mutex};
+use crate::platform::sync::{Condvar, Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -68,7 +69,7 @@ struct Inner {
     kind: TimerKind,
     state: Mutex<State>,
     changed: Condvar,
-    /// Whether events are scheduled but no thread could be started for them.
+    /// Whether events are scheduled but no thread has been started for them yet.
     lacks_thread: AtomicBool,
 }
 
@@ -76,8 +77,8 @@ struct Inner {
 struct State {
     events: BTreeMap<TimerKey, (Weak<dyn TimerHandler>, TimerEvent)>,
     next: u64,
-    /// The number of threads. No thread starts until an event is scheduled, because most tables
-    /// never schedule one.
+    /// The number of threads, including those that are being started. No thread starts until an
+    /// event is scheduled, because most tables never schedule one.
     threads: usize,
     /// The number of threads that are waiting for an event.
     idle: usize,
@@ -113,8 +114,7 @@ impl Timer {
         let key = TimerKey(at, state.next);
         let first = state.events.first_key_value().is_none_or(|(earliest, _)| key < *earliest);
         state.events.insert(key, (handler, event));
-        self.0.ensure_thread(&mut state);
-        drop(state);
+        self.0.ensure_thread(state);
         if first {
             self.0.changed.notify_one();
         }
@@ -128,7 +128,7 @@ impl Timer {
         if !self.0.lacks_thread.load(Ordering::Relaxed) {
             return deadline;
         }
-        self.0.ensure_thread(&mut self.0.state.lock());
+        self.0.ensure_thread(self.0.state.lock());
         if !self.0.lacks_thread.load(Ordering::Relaxed) {
             return deadline;
         }
@@ -159,18 +159,30 @@ impl Drop for Timer {
 }
 
 impl Inner {
-    fn ensure_thread(self: &Arc<Self>, state: &mut State) {
+    fn ensure_thread(self: &Arc<Self>, state: MutexGuard<'_, State>) {
         if state.threads == 0 {
-            state.threads = usize::from(start(Arc::clone(self)));
-            self.lacks_thread.store(state.threads == 0, Ordering::Relaxed);
+            // The start may fail, so a follower that blocks in the meantime must not rely on it.
+            self.lacks_thread.store(true, Ordering::Relaxed);
+            self.start_thread(state);
         }
     }
 
     /// Starts another thread to wait for events while this one runs destructors, which may be slow.
-    fn ensure_idle_thread(self: &Arc<Self>, state: &mut State) {
+    fn ensure_idle_thread(self: &Arc<Self>, state: MutexGuard<'_, State>) {
         if state.idle == 0 && matches!(self.kind, TimerKind::Reaping) && state.threads < MAX_THREADS
         {
-            state.threads += usize::from(start(Arc::clone(self)));
+            self.start_thread(state);
+        }
+    }
+
+    /// Releases the lock and starts a thread.
+    fn start_thread(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        state.threads += 1;
+        drop(state);
+        if start(Arc::clone(self)) {
+            self.lacks_thread.store(false, Ordering::Relaxed);
+        } else {
+            self.state.lock().threads -= 1;
         }
     }
 
@@ -330,8 +342,7 @@ mod service {
                 if !register_handler(inner.kind, &handler) {
                     break;
                 }
-                inner.ensure_idle_thread(&mut state);
-                drop(state);
+                inner.ensure_idle_thread(state);
                 // A panic in a user's destructor must not stop the timer that all tables share.
                 let fire = || handler.upgrade().map(|handler| handler.fire(event));
                 let _ = signals::catch_panic(fire);
