@@ -227,6 +227,9 @@ FIELD(onceflight_http_request, origin, 216, const uint8_t *);
 FIELD(onceflight_http_request, origin_len, 224, size_t);
 FIELD(onceflight_http_request, is_from_proxy, 232, uint64_t);
 FIELD(onceflight_http_request, is_verified, 240, uint64_t);
+FIELD(onceflight_http_request, headers, 248, const uint8_t *);
+FIELD(onceflight_http_request, headers_len, 256, size_t);
+FIELD(onceflight_http_request, checks_reader, 264, uint64_t);
 FIELD(onceflight_http_answer, struct_size, 0, size_t);
 FIELD(onceflight_http_answer, status, 8, int32_t);
 FIELD(onceflight_http_answer, keep, 12, int32_t);
@@ -311,6 +314,7 @@ FUNCTION(onceflight_options_set_max_completed, int32_t(onceflight_options *, uin
 FUNCTION(onceflight_options_set_max_completed_bytes, int32_t(onceflight_options *, uint64_t));
 FUNCTION(onceflight_options_set_max_key_len, int32_t(onceflight_options *, uint64_t));
 FUNCTION(onceflight_options_set_max_response_len, int32_t(onceflight_options *, uint64_t));
+FUNCTION(onceflight_options_set_evict_by_popularity, int32_t(onceflight_options *, uint64_t));
 FUNCTION(onceflight_options_set_on_cancel, int32_t(onceflight_options *, uint64_t));
 FUNCTION(onceflight_options_set_on_lease_expired, int32_t(onceflight_options *, uint64_t));
 FUNCTION(onceflight_options_set_log_wait_after_ms, int32_t(onceflight_options *, uint64_t));
@@ -318,6 +322,7 @@ FUNCTION(onceflight_get, int32_t(const onceflight_table *, const BYTE *, size_t,
 FUNCTION(onceflight_insert, int32_t(const onceflight_table *, const BYTE *, size_t, int32_t, const BYTE *, size_t));
 FUNCTION(onceflight_forget, int32_t(const onceflight_table *, const BYTE *, size_t));
 FUNCTION(onceflight_forget_response, int32_t(const onceflight_table *, const BYTE *, size_t, const onceflight_response *));
+FUNCTION(onceflight_forget_if, int32_t(const onceflight_table *, const BYTE *, size_t, int32_t, const BYTE *, size_t));
 FUNCTION(onceflight_clear, int32_t(const onceflight_table *));
 FUNCTION(onceflight_begin_request, int32_t(const onceflight_table *, const onceflight_request *, onceflight_lead *, onceflight_response **));
 FUNCTION(onceflight_replace, int32_t(const onceflight_table *, const onceflight_request *, onceflight_lead, int32_t, const BYTE *, size_t));
@@ -337,6 +342,7 @@ FUNCTION(onceflight_checkpoint, int32_t(const onceflight_table *, onceflight_lea
 FUNCTION(onceflight_set_failure, int32_t(const onceflight_table *, onceflight_lead, const BYTE *, size_t));
 FUNCTION(onceflight_last_failure, int32_t(const onceflight_table *, onceflight_lead, onceflight_response **));
 FUNCTION(onceflight_stale, int32_t(const onceflight_table *, onceflight_lead, onceflight_response **));
+FUNCTION(onceflight_fallback, int32_t(const onceflight_table *, onceflight_lead, onceflight_response **));
 FUNCTION(onceflight_complete_object, int32_t(const onceflight_table *, onceflight_lead, void *, void (*)(void *object), uint64_t *));
 FUNCTION(onceflight_complete_object_for, int32_t(const onceflight_table *, onceflight_lead, void *, void (*)(void *object), uint64_t, size_t, uint64_t *));
 FUNCTION(onceflight_response_object, void *(const onceflight_response *));
@@ -452,6 +458,7 @@ const char *const option_names[] = {
     "max_completed_bytes",
     "max_key_len",
     "max_response_len",
+    "evict_by_popularity",
     "on_cancel",
     "on_lease_expired",
     "log_wait_after_ms",

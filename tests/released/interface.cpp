@@ -314,3 +314,12 @@ void cache(const Table &table, const Cached<int> &number)
     const Fallible<Result<std::string>> text = table.run("key", [] { return Cached(std::string("text")); });
     const Fallible<Result<std::shared_ptr<int>>> pointer = table.run("key", [] { return std::make_shared<int>(7); });
 }
+
+// The rest covers 82f168f.
+
+void invalidation(const Table &table)
+{
+    FALLIBLE(table.forget_if("key", "text"), void);
+    FALLIBLE(table.forget_if("key", 7), void);
+    RETURNS(Options().evict_by_popularity().evict_by_popularity(false), Options &);
+}

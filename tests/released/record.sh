@@ -3,12 +3,17 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 here=$PWD/tests/released
-latest=182a19c
+latest=82f168f
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 python=$target/tools/bin/python
 packages=(--locked --package onceflight --package onceflight-c --all-features)
 # The modules of formats/ that write each release's fixtures.
-declare -A modules=([d6d4f8b]='program views' [5f91736]='program sessions tables views' [182a19c]='functions locks program')
+declare -A modules=(
+    [d6d4f8b]='program views'
+    [5f91736]='program sessions tables views'
+    [182a19c]='functions locks program'
+    [82f168f]='credentials locks program'
+)
 
 # Each release has its own target directory, because its C library would overwrite the current one.
 in_release() { (cd "$source" && CARGO_TARGET_DIR=$source/target "$@"); }
@@ -54,11 +59,11 @@ if [[ ${1:-interface} == interface ]]; then
 fi
 
 if [[ ${1:-data} == data ]]; then
-    for release in ${2:-d6d4f8b 5f91736 182a19c}; do
+    for release in ${2:-d6d4f8b 5f91736 182a19c 82f168f}; do
         # shellcheck disable=SC2086 # Each module is a separate word.
         write "$release" ${modules[$release]}
     done
     # The latest release must pass the checks that later versions have to pass.
     use_release $latest
-    scripts/servers.sh run "$python" -m unittest functions locks program sessions tables views
+    scripts/servers.sh run "$python" -m unittest credentials functions locks program sessions tables views
 fi

@@ -86,6 +86,7 @@ def write(release: str) -> None:
 
 class Checks:
     kind: type[Sqlite | Postgres | Mysql]
+    fixture = "182a19c/locks"
 
     @classmethod
     def setUpClass(cls) -> None:
@@ -93,7 +94,7 @@ class Checks:
         cls.addClassCleanup(logging.disable, logging.NOTSET)
         cls.store = cls.kind()
         cls.addClassCleanup(cls.store.close)
-        cls.notes = cls.store.load("182a19c/locks")
+        cls.notes = cls.store.load(cls.fixture)
 
     def post(self, path: str, **headers: str) -> str:
         with shop(self.store.sqlalchemy_url, "new") as post:
@@ -123,6 +124,15 @@ class Checks:
             self.assertEqual(self.post("/login", idempotency_key=UUID, cookie=cookie), expected)
 
 
+class ChecksOf82f168f(Checks):
+    """That release added a release time to the attempts, and a digest of all credential headers to the readers."""
+
+    fixture = "82f168f/locks"
+
+    def test_response_is_not_replayed_with_another_credential_header(self) -> None:
+        self.assertEqual(self.post("/login", idempotency_key=UUID, cookie="sid=first", x_token="other"), "409")
+
+
 class InSqlite(Checks, unittest.TestCase):
     kind = Sqlite
 
@@ -132,4 +142,16 @@ class InPostgres(Checks, unittest.TestCase):
 
 
 class InMysql(Checks, unittest.TestCase):
+    kind = Mysql
+
+
+class InSqliteOf82f168f(ChecksOf82f168f, unittest.TestCase):
+    kind = Sqlite
+
+
+class InPostgresOf82f168f(ChecksOf82f168f, unittest.TestCase):
+    kind = Postgres
+
+
+class InMysqlOf82f168f(ChecksOf82f168f, unittest.TestCase):
     kind = Mysql

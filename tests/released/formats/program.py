@@ -22,6 +22,8 @@ PATIENCE = 120
 OUTPUT = r"printf 'out \377\n'; printf 'err\n' >&2; exit ${CODE:-9}"
 ADA, BOB = {"Authorization": "Bearer ada"}, {"Authorization": "Bearer bob"}
 SESSION = ["--caller-cookie", "sid"]
+MISSING_COMMAND = "/no/such/command"
+NOT_FOUND = 127
 
 
 def uuid(number: int) -> str:
@@ -118,6 +120,13 @@ def write_jobs(store: Sqlite) -> None:
                 os.kill(job, signal.SIGKILL)
 
 
+def write_last_runs(store: Sqlite) -> None:
+    assert call(store, "run", "--key", "uncached", "--ttl", "0", "--", "sh", "-c", OUTPUT, CODE="6")[0] == 6
+    assert call(store, "run", "--key", "unstarted", "--", MISSING_COMMAND)[0] == NOT_FOUND
+    assert call(store, "run", "--key", "restored", "--", "sh", "-c", OUTPUT, CODE="7")[0] == 7
+    assert call(store, "run", "--key", "restored", "--anew", "--", MISSING_COMMAND)[0] == NOT_FOUND
+
+
 def write_orders(store: Sqlite) -> str:
     """Returns the client ID cookie that the proxy issued."""
     with proxy(store, b"old") as old:
@@ -157,6 +166,8 @@ def write(release: str) -> None:
                     call(store, "run", "--key", "uncaptured", "--no-capture", "--", "sh", "-c", OUTPUT, CODE="5")[0]
                     == 5
                 )
+            if release not in ("5f91736", "182a19c"):
+                write_last_runs(store)
             store.save(f"{release}/jobs", user=getpass.getuser())
 
 
@@ -214,6 +225,21 @@ class JobsOf182a19c(Jobs):
         self.assertEqual([exit_codes[key] for key in ("succeeded", "failed", "uncaptured")], [0, 3, 5])
 
 
+class JobsOf82f168f(JobsOf182a19c):
+    """That release added a record of each job's last run, and marks a result that was restored."""
+
+    fixture = "82f168f/jobs"
+
+    def test_last_runs_are_listed(self) -> None:
+        jobs = json.loads(call(self.store, "inspect", "--json")[1])
+        outcomes = {job["key"]: (job["state"], job["exit_code"]) for job in jobs}
+        self.assertEqual(outcomes["uncached"], ("completed", 6))
+        self.assertEqual(outcomes["unstarted"], ("cancelled", NOT_FOUND))
+
+    def test_restored_result_is_replayed(self) -> None:
+        self.assertEqual(self.job("--key", "restored")[:2], (7, b"out \xff\n"))
+
+
 class Orders(Case):
     fixture, has_notes = "5f91736/proxy", True
 
@@ -252,6 +278,10 @@ class Orders(Case):
 
 class OrdersOf182a19c(Orders):
     fixture = "182a19c/proxy"
+
+
+class OrdersOf82f168f(Orders):
+    fixture = "82f168f/proxy"
 
 
 class OrdersOfD6d4f8b(Orders):
