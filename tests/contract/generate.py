@@ -48,4 +48,4 @@ def generate(seed: int, is_memory: bool) -> str:
         lines.append(line.format(key=key, value=f"v{number}"))
         if "ttl=10ms" in line:
             lines.append("sleep 30ms")
-    return "\n".join([*lines, "executions"])
+    return "\n".join([*lines, "executions", "fences"])

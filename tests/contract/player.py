@@ -10,7 +10,7 @@ import tempfile
 import threading
 import time
 import uuid
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -22,6 +22,9 @@ TIMEOUT = float(os.environ.get("ONCEFLIGHT_STEP_TIMEOUT", "60"))
 
 # This value replaces the word `oversized`, and exceeds the `max_response_len` of every scenario that sets one.
 OVERSIZED = "x" * 2000
+
+# The prefix `overlap` keeps this many calls in progress.
+OVERLAPPING_CALLS = 3
 
 
 class Failed(Exception):
@@ -126,6 +129,7 @@ def poll(is_done: Callable[[], object], failure: str) -> None:
 class Call:
     process: Process
     id: int
+    key: str
     is_background: bool
     is_working: bool = False
     has_returned: bool = False
@@ -143,6 +147,7 @@ class Player:
         """Returns the result of each step, or raises Failed."""
         self._calls: dict[str, Call] = {}
         self._executions = 0
+        self._fences: dict[str, list[int]] = defaultdict(list)  # The fences of each key, in the order of its leaders.
         self._prefix = uuid.uuid4().hex  # Scenarios share a store, so each has its own keys.
         results: list[str] = []
         try:
@@ -150,7 +155,8 @@ class Player:
                 self._open(is_elsewhere, scenario)
             for step in scenario.steps:
                 expected = step.expected_on(self._target.tags)
-                results.append(self._repeat(step, expected) if step.is_repeated else self._take(step, expected))
+                take = {"repeat": self._repeat, "overlap": self._overlap, None: self._take}[step.manner]
+                results.append(take(step, expected))
                 if expected not in (None, results[-1]):
                     raise Failed(f"expected `{expected}`, but got `{results.pop()}`")
             if unfinished := list(self._unfinished()):
@@ -186,36 +192,80 @@ class Player:
         poll(succeeds_without_work, "no call got this result without doing the work")
         return expected
 
+    def _overlap(self, step: Step, expected: str) -> str:
+        """Replaces each call that times out with a new one, until a call has another result. The calls start at
+        different times, so that the key always has a follower.
+        """
+        interval = int(step.action.fields["timeout"]) / 1000 / OVERLAPPING_CALLS
+        calls: deque[Call] = deque()
+        results: set[str] = set()
+
+        def finish_oldest() -> None:
+            if (result := self._result(calls.popleft(), step, None)) != "error Timeout":
+                results.add(result)
+
+        def has_other_result() -> bool:
+            while len(calls) < OVERLAPPING_CALLS:
+                calls.append(self._send_call(step))
+                time.sleep(interval)
+            finish_oldest()
+            return bool(results)
+
+        poll(has_other_result, "every call timed out")
+        while calls:
+            finish_oldest()
+        return " and ".join(sorted(results))
+
     def _take(self, step: Step, expected: str | None) -> str:
-        verb, fields = step.action.verb, dict(step.action.fields)
-        if "key" in fields:
-            fields["key"] = f"{self._prefix}:{fields['key']}"
-        if verb == "open":
-            fields["url"] = self._target.url
+        verb = step.action.verb
         if verb == "sleep":
-            time.sleep(int(fields["time"]) / 1000)
+            time.sleep(int(step.action.fields["time"]) / 1000)
             return ""
         if verb == "executions":
             return str(self._executions)
+        if verb == "fences":
+            unordered = [fences for fences in self._fences.values() if fences != sorted(set(fences))]
+            return str(unordered) if unordered else "increasing"
         if verb in CALLS:
-            return self._start(step, Action(verb, fields), expected)
+            return self._start(step, expected)
         if verb in ENDINGS:
             return self._end(self._calls[step.caller], step.action)
+        if verb == "abort":
+            return self._abort(self._calls[step.caller], step.action)
         if step.caller:
             return self._next_event(self._calls[step.caller], expected)
-        return self._processes[step.is_elsewhere].ask(Action(verb, fields))
+        return self._processes[step.is_elsewhere].ask(self._command(step.action))
 
-    def _start(self, step: Step, action: Action, expected: str | None) -> str:
+    def _command(self, action: Action) -> Action:
+        """Adds what the scenario leaves open: the store, and the prefix of the key."""
+        fields = dict(action.fields)
+        if "key" in fields:
+            fields["key"] = f"{self._prefix}:{fields['key']}"
+        if action.verb == "open":
+            fields["url"] = self._target.url
+        return Action(action.verb, fields)
+
+    def _send_call(self, step: Step) -> Call:
+        process = self._processes[step.is_elsewhere]
+        fields = step.action.fields
+        call = Call(process, process.send(self._command(step.action)), fields["key"], "background" in fields)
+        self._calls[step.caller or f"call {len(self._calls) + 1}"] = call
+        return call
+
+    def _start(self, step: Step, expected: str | None) -> str:
         process = self._processes[step.is_elsewhere]
         waiting = process.stats()[1] if expected == "waits" else 0
-        call = Call(process, process.send(action), "background" in action.fields)
-        self._calls[step.caller or f"call {len(self._calls) + 1}"] = call
+        call = self._send_call(step)
         if step.caller and expected is None:
             return ""
         if expected == "waits":
             poll(lambda: process.stats()[1] > waiting or process.events[call.id], "the caller does not wait")
             if not process.events[call.id]:
                 return "waits"
+        return self._result(call, step, expected)
+
+    def _result(self, call: Call, step: Step, expected: str | None) -> str:
+        """Waits for the call's first event, and ends its work if the step says how."""
         event = self._next_event(call, expected)
         return self._end(call, step.ending) if step.ending and call.is_working else event
 
@@ -224,7 +274,9 @@ class Player:
         def accepts(event: str) -> bool:
             return not call.is_background or expected is None or starts_work(event) == starts_work(expected)
 
-        event = call.process.receive(call.id, accepts)
+        event, _, fence = call.process.receive(call.id, accepts).partition(" fence ")
+        if fence:
+            self._fences[call.key].append(int(fence))
         if starts_work(event):
             call.is_working = True
             self._executions += 1
@@ -237,11 +289,17 @@ class Player:
         if not call.has_returned:
             call.process.send(ending, call.id)
             return self._next_event(call, None)
-        # No caller waits for a background refresh, so only the table's statistics show when it has been settled.
+        # This work has outlived its caller, so only the table's statistics show when it has been settled. They no
+        # longer count work whose leader has been replaced.
         in_flight = call.process.stats()[0]
         call.process.send(ending, call.id)
-        poll(lambda: call.process.stats()[0] < in_flight, "the refresh is still in flight")
+        poll(lambda: not in_flight or call.process.stats()[0] < in_flight, "the work is still in flight")
         return ""
+
+    def _abort(self, call: Call, action: Action) -> str:
+        call.is_working = False
+        call.process.send(action, call.id)
+        return self._next_event(call, None)
 
     def _unfinished(self) -> Iterator[str]:
         for name, call in self._calls.items():

@@ -3,17 +3,22 @@
 # the Rust adapter for `run.py --previous CHECKOUT`. The release has its own target directory, because its C library has
 # the same file name as the current one.
 set -euo pipefail
-release=182a19cd
+release=82f168fb
 checkout=$(realpath -m "${1:?pass the directory to build in}")
 cd "$(dirname "$0")/../.."
 if ! git cat-file -e "$release^{commit}" 2>/dev/null; then
     echo "contract: commit $release is missing; in a shallow clone, run git fetch --unshallow" >&2
     exit 1
 fi
+# The files of another release would be mixed with these, and Cargo would take its build for an up-to-date one.
+if [[ -e $checkout/Cargo.toml && ! -e $checkout/release-$release ]]; then
+    echo "contract: $checkout holds another release; remove it first" >&2
+    exit 1
+fi
 mkdir -p "$checkout"
+touch "$checkout/release-$release"
 git archive "$release" | tar -x -C "$checkout"
-cp -p tests/contract/adapters/rust.rs "$checkout/examples/contract_adapter.rs"
+cp -p tests/contract/adapters/rust.rs "$checkout/tests/contract/adapters/"
 cd "$checkout"
 export CARGO_TARGET_DIR=$checkout/target
-cargo build --locked --package onceflight --package onceflight-c --all-features --lib
-cargo rustc --locked --package onceflight --all-features --example contract_adapter -- --cfg previous_release
+cargo build --locked --package onceflight --package onceflight-c --all-features --lib --example contract_adapter

@@ -24,11 +24,12 @@ ROOT = HERE.parent.parent
 # A scenario can need these capabilities, and also a language, an adapter, `memory` or `store`.
 CAPABILITIES = {
     "rust-threads": {"background", "panic", "evict_by_popularity", "forget_if", "ttl_from"},
-    "rust-async": {"background", "panic", "evict_by_popularity", "forget_if", "ttl_from"},
+    "rust-async": {"background", "panic", "evict_by_popularity", "forget_if", "ttl_from", "abort"},
     "c": {"background", "panic", "evict_by_popularity", "forget_if"},
     "cpp": {"evict_by_popularity", "forget_if", "ttl_from"},
     "python-threads": {"background", "panic", "evict_by_popularity", "renew"},
-    "python-asyncio": {"background", "panic", "evict_by_popularity", "renew"},
+    "python-asyncio": {"background", "panic", "evict_by_popularity", "renew", "abort"},
+    "python-dedupe": {"background", "panic", "evict_by_popularity", "renew"},
 }
 SERVERS = ["postgres", "mysql", "redis", "redis-cluster", "memcached"]
 
@@ -38,7 +39,7 @@ DOCUMENTS = {"difference": "docs/keys.md", "correction": "CHANGELOG.md", "featur
 # The targets mostly wait for each other's replies and for TTLs, so several run at a time.
 PARALLEL_TARGETS = 4
 
-# The results of a scenario's steps, its failure, or None if it was skipped.
+# The results of a scenario's steps, its failure, or None if the scenario does not apply to the target.
 Outcome = list[str] | Failed | None
 
 
@@ -70,7 +71,7 @@ def main() -> int:
             counts[verdict] += 1
             if verdict == "failed":
                 print("FAILED", message.replace("\n", "\n    "), flush=True)
-    print(f"{counts['passed']} passed, {counts['failed']} failed, {counts['skipped']} skipped")
+    print(f"{counts['passed']} passed, {counts['failed']} failed, {counts['not applicable']} not applicable")
     return 1 if counts["failed"] or not counts["passed"] else 0
 
 
@@ -101,8 +102,6 @@ def build(adapter: str, checkout: Path, libraries: Path, folder: Path) -> list[s
     compiler = ["cc", "-std=c11"] if language == "c" else ["c++", "-std=c++17"]
     source = HERE / f"adapters/{language}.{language}"
     flags = ["-Wall", "-Wextra", "-Werror", "-pthread", f"-I{checkout}/include", f"-Wl,-rpath,{folder}"]
-    if checkout != ROOT:
-        flags.append("-DPREVIOUS_RELEASE")
     subprocess.run([*compiler, *flags, source, libraries / "libonceflight.so", "-o", folder / language], check=True)
     return [str(folder / language)]
 
@@ -144,7 +143,7 @@ def check_written(arguments: argparse.Namespace, targets: list[Target], scratch:
                 yield "failed", f"{scenario.name}\n{DOCUMENTS[mark]} does not mention this {mark}: {text}"
         for target, outcome in zip(targets, outcomes):
             if outcome is None:
-                yield "skipped", ""
+                yield "not applicable", ""
             elif not isinstance(outcome, Failed):
                 yield "passed", ""
             elif "previous" in target.tags and "correction" in scenario.marks:

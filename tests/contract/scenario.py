@@ -14,12 +14,12 @@ VERBS = {
     **ENDINGS,
     **dict.fromkeys(["get", "forget", "evict"], ["key"]),
     **dict.fromkeys(["insert", "forget_if"], ["key", "value"]),
-    **dict.fromkeys(["open", "clear", "close", "executions", ""], []),
+    **dict.fromkeys(["open", "clear", "close", "abort", "executions", "fences", ""], []),
     "sleep": ["time"],
 }
 
 # An adapter ignores a field that it does not know, so the parser rejects misspelled names.
-DURATIONS = {"ttl", "stale_for", "renew_before", "timeout", "lease", "time"}
+DURATIONS = {"ttl", "stale_for", "renew_before", "timeout", "lease", "max_lead", "time"}
 FIELDS = DURATIONS | {
     *("key", "value", "fingerprint", "recover", "background", "at_most_once", "heartbeat", "fail_all"),
     *("max_in_flight", "max_waiters", "max_completed", "max_response_len", "retain_all_but"),
@@ -27,7 +27,10 @@ FIELDS = DURATIONS | {
 }
 MILLISECONDS = {"ms": 1, "s": 1000, "h": 3_600_000}
 
-STEP = re.compile(r"(?P<prefix>elsewhere |repeat )?(?P<caller>[A-Z]\b)? ?(?P<action>.*?) ?(?:-> (?P<expected>.+))?")
+STEP = re.compile(
+    r"(?P<elsewhere>elsewhere )?(?:(?P<manner>repeat|overlap) )?"
+    r"(?P<caller>[A-Z]\b)? ?(?P<action>.*?) ?(?:-> (?P<expected>.+))?"
+)
 
 
 @dataclass
@@ -40,7 +43,7 @@ class Action:
 class Step:
     text: str
     is_elsewhere: bool
-    is_repeated: bool
+    manner: str | None  # This is `repeat` or `overlap` for a step that makes many calls.
     caller: str | None
     action: Action
     ending: Action | None  # The driver ends the call's work with this action as soon as the work starts.
@@ -101,8 +104,8 @@ def _step(line: str) -> Step:
     action, _, ending = match["action"].partition(" then ")
     return Step(
         text=line,
-        is_elsewhere=match["prefix"] == "elsewhere ",
-        is_repeated=match["prefix"] == "repeat ",
+        is_elsewhere=match["elsewhere"] is not None,
+        manner=match["manner"],
         caller=match["caller"],
         action=_action(action),
         ending=_action(ending) if ending else None,

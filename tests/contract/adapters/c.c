@@ -1,13 +1,14 @@
 // The adapter for C. It executes the driver's commands, which ../README.md describes.
 //
 // C has no `run`, so that command follows the rules for bindings in docs/reference/c-and-cpp.md.
+#include <inttypes.h>
 #include <onceflight.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-enum { MAX_LINE = 4096, MAX_CALLS = 256, FAILED = 500 };
+enum { MAX_LINE = 4096, FAILED = 500 };
 
 typedef struct {
     char line[MAX_LINE];
@@ -15,14 +16,15 @@ typedef struct {
     char verb[16];
 } command;
 
-typedef struct {
+typedef struct call {
+    struct call *earlier;
     command command;
     onceflight_lead lead;
     int has_replied; // A caller that refreshes in the background replies before its work ends.
 } call;
 
 static onceflight_table *table;
-static call calls[MAX_CALLS];
+static call *latest_call; // The calls form a list, and are never freed.
 static pthread_mutex_t output = PTHREAD_MUTEX_INITIALIZER;
 
 static int is(const command *command, const char *verb)
@@ -87,14 +89,13 @@ static int32_t open_table(const command *command)
         {"renew_before", onceflight_options_set_renew_before_ms},
         {"at_most_once", onceflight_options_set_at_most_once},
         {"heartbeat", onceflight_options_set_heartbeat},
+        {"max_lead", onceflight_options_set_max_lead_ms},
         {"fail_all", onceflight_options_set_on_cancel},
         {"max_in_flight", onceflight_options_set_max_in_flight},
         {"max_waiters", onceflight_options_set_max_waiters},
         {"max_completed", onceflight_options_set_max_completed},
         {"max_response_len", onceflight_options_set_max_response_len},
-#ifndef PREVIOUS_RELEASE
         {"evict_by_popularity", onceflight_options_set_evict_by_popularity},
-#endif
     };
     onceflight_options *options = onceflight_options_new();
     int32_t code = ONCEFLIGHT_OK;
@@ -145,10 +146,10 @@ static void *begin(void *argument)
         report(id, "", "bypass");
     } else {
         onceflight_lead_info info = ONCEFLIGHT_LEAD_INFO_INIT;
-        char attempt[16];
+        char details[48];
         onceflight_lead_details(table, call->lead, &info);
-        snprintf(attempt, sizeof attempt, "%u", (unsigned)info.attempt);
-        report(id, "attempt ", attempt);
+        snprintf(details, sizeof details, "%" PRIu32 " fence %" PRIu64, info.attempt, info.fence);
+        report(id, "attempt ", details);
     }
     return NULL;
 }
@@ -158,10 +159,8 @@ static void settle(const call *call, const command *ending)
     const onceflight_slice value = field(ending, "value");
     const int is_run = is(&call->command, "run");
     onceflight_response *fallback = NULL;
-#ifndef PREVIOUS_RELEASE
     if (is(ending, "fail") && !call->has_replied)
         onceflight_fallback(table, call->lead, &fallback);
-#endif
     int32_t code;
     if (call->lead == 0) // The call bypasses the table.
         code = ONCEFLIGHT_OK;
@@ -215,19 +214,35 @@ static void report_stats(unsigned id)
     report(id, "", text);
 }
 
+static void start_call(const command *command)
+{
+    pthread_t thread;
+    call *started = malloc(sizeof *started);
+    if (started == NULL)
+        abort();
+    *started = (call){.earlier = latest_call, .command = *command};
+    latest_call = started;
+    if (pthread_create(&thread, NULL, begin, started) != 0)
+        abort();
+    pthread_detach(thread);
+}
+
+static const call *find_call(unsigned id)
+{
+    const call *found = latest_call;
+    while (found->command.id != id)
+        found = found->earlier;
+    return found;
+}
+
 int main(void)
 {
     command next;
     while (fgets(next.line, MAX_LINE, stdin) != NULL && sscanf(next.line, "%u %15s", &next.id, next.verb) == 2) {
         const onceflight_slice key = field(&next, "key");
         const onceflight_slice value = field(&next, "value");
-        call *slot = &calls[next.id % MAX_CALLS];
         if (is(&next, "run") || is(&next, "begin")) {
-            pthread_t thread;
-            *slot = (call){.command = next};
-            if (pthread_create(&thread, NULL, begin, slot) != 0)
-                return 1;
-            pthread_detach(thread);
+            start_call(&next);
         } else if (is(&next, "open")) {
             report_code(next.id, open_table(&next));
         } else if (is(&next, "stats")) {
@@ -238,10 +253,8 @@ int main(void)
             report_code(next.id, onceflight_insert(table, key.data, key.len, 0, value.data, value.len));
         } else if (is(&next, "forget")) {
             report_code(next.id, onceflight_forget(table, key.data, key.len));
-#ifndef PREVIOUS_RELEASE
         } else if (is(&next, "forget_if")) {
             report_code(next.id, onceflight_forget_if(table, key.data, key.len, 0, value.data, value.len));
-#endif
         } else if (is(&next, "evict")) {
             report_code(next.id, onceflight_evict(table, NULL, 0, key.data, key.len));
         } else if (is(&next, "clear")) {
@@ -249,7 +262,7 @@ int main(void)
         } else if (is(&next, "close")) {
             report_code(next.id, onceflight_table_close(table));
         } else {
-            settle(slot, &next);
+            settle(find_call(next.id), &next);
         }
     }
     _Exit(0); // After a failed scenario, other threads may still be waiting.

@@ -74,6 +74,8 @@ Table open_table(const Command &command)
         options.at_most_once();
     if (command.has("heartbeat"))
         options.heartbeat(command.number("heartbeat") == 1);
+    if (command.has("max_lead"))
+        options.max_lead(command.duration("max_lead"));
     if (command.has("fail_all"))
         options.on_cancel(onceflight::OnCancel::fail_all);
     if (command.has("max_in_flight"))
@@ -84,10 +86,8 @@ Table open_table(const Command &command)
         options.max_completed(command.number("max_completed"));
     if (command.has("max_response_len"))
         options.max_response_len(command.number("max_response_len"));
-#ifndef PREVIOUS_RELEASE
     if (command.has("evict_by_popularity"))
         options.evict_by_popularity();
-#endif
     return command["url"] == "memory:" ? Table(options) : Table::open(command["url"], options);
 }
 
@@ -130,7 +130,8 @@ std::string begin(const Table &table, const Command &command, std::future<Comman
     if (!outcome.leads())
         return outcome.bypassed() ? "bypass" : std::string(outcome.response().body());
     auto &lead = outcome.lead();
-    report(command.id, "attempt " + std::to_string(lead.details().attempt));
+    const auto details = lead.details();
+    report(command.id, "attempt " + std::to_string(details.attempt) + " fence " + std::to_string(details.fence));
     const Command ending = next.get();
     if (ending.verb == "return" && ending.has("ttl"))
         lead.complete_for(0, ending["value"], ending.duration("ttl"));
@@ -166,10 +167,8 @@ std::string execute(std::shared_ptr<Table> &table, const Command &command)
         table->insert(command["key"], command["value"]);
     else if (command.verb == "forget")
         table->forget(command["key"]);
-#ifndef PREVIOUS_RELEASE
     else if (command.verb == "forget_if")
         table->forget_if(command["key"], command["value"]);
-#endif
     else if (command.verb == "clear")
         table->clear();
     else if (command.verb == "close")

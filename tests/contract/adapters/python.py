@@ -1,11 +1,13 @@
-"""The adapter for Python: `python.py threads` or `python.py asyncio`.
+"""The adapter for Python: `python.py threads`, `python.py asyncio` or `python.py dedupe`.
 
-The adapter executes the driver's commands, which ../README.md describes.
+The adapter executes the driver's commands, which ../README.md describes. In the mode `dedupe`, threads call decorated
+functions instead of `Table.run`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import functools
 import os
 import sys
 import threading
@@ -17,8 +19,10 @@ from typing import Any, Callable
 import onceflight
 from onceflight import Lead, Response, Table, dedupe
 
-DURATIONS = {"ttl", "stale_for", "renew_before", "timeout", "lease"}
+DURATIONS = {"ttl", "stale_for", "renew_before", "timeout", "lease", "max_lead"}
 FLAGS = {"at_most_once", "heartbeat", "background", "recover"}
+
+MODE = sys.argv[1]
 
 output = threading.Lock()
 
@@ -39,6 +43,7 @@ class Command:
         self.value = fields.pop("value", "")
         self.options = {name: convert(name, text) for name, text in fields.items()}
         self.ending: Future[Command] = Future()
+        self.task: asyncio.Task[None] | None = None
 
     def report(self, text: str) -> None:
         with output:
@@ -52,6 +57,8 @@ class Command:
             self.report(f"failure {failure}")
         except Interrupt:
             self.report("panic")
+        except asyncio.CancelledError:
+            self.report("aborted")
         except Exception as error:
             self.report(f"error {type(error).__name__}")
 
@@ -94,39 +101,60 @@ def settlement(lead: Lead, ending: Command) -> Callable[[], object]:
     return lambda: lead.complete(ending.value.encode())
 
 
-def call(table: Table, command: Command) -> None:
-    def work() -> str:
-        command.report("works")
-        return result_of(command.ending.result())
+def describe(lead: Lead) -> str:
+    details = lead.details()
+    return f"attempt {details.attempt} fence {details.fence}"
 
+
+def work(command: Command) -> str:
+    command.report("works")
+    return result_of(command.ending.result())
+
+
+async def work_async(command: Command) -> str:
+    command.report("works")
+    return result_of(await asyncio.wrap_future(command.ending))
+
+
+@functools.cache
+def decorated(table: Table, fingerprint: str | None = None, **options: Any) -> Any:
+    """Returns the same function for equal options, because only a function's repeated calls take its fast path."""
+    if fingerprint is not None:
+        options["fingerprint"] = lambda command: fingerprint
+    decorate = dedupe(table, key=lambda command: command.key, scope="", **options)
+    return decorate(work_async if MODE == "asyncio" else work)
+
+
+def call(table: Table, command: Command) -> None:
+    options = {"background": False, **command.options}
     with command.reporting_errors():
-        if command.verb == "run":
-            result = table.run(command.key, work, **{"background": False, **command.options})
+        if command.verb == "run" and MODE == "dedupe":
+            result = decorated(table, **options)(command)
+        elif command.verb == "run":
+            result = table.run(command.key, lambda: work(command), **options)
         elif command.verb == "renew":
-            result = dedupe(table, key=lambda: command.key, scope="", **command.options)(work).renew()
+            result = decorated(table, **command.options).renew(command)
         else:
             result = table.begin(command.key, **command.options)
         if isinstance(result, Lead):
-            command.report(f"attempt {result.details().attempt}")
+            command.report(describe(result))
             settlement(result, command.ending.result())()
             result = "ok"
         command.report(text_of(result))
 
 
 async def call_async(table: Table, command: Command) -> None:
-    async def work() -> str:
-        command.report("works")
-        return result_of(await asyncio.wrap_future(command.ending))
-
+    command.task = asyncio.current_task()
+    options = {"background": False, **command.options}
     with command.reporting_errors():
         if command.verb == "run":
-            result = await table.aio.run(command.key, work, **{"background": False, **command.options})
+            result = await table.aio.run(command.key, functools.partial(work_async, command), **options)
         elif command.verb == "renew":
-            result = await dedupe(table, key=lambda: command.key, scope="", **command.options)(work).renew()
+            result = await decorated(table, **command.options).renew(command)
         else:
             result = await table.aio.begin(command.key, **command.options)
         if isinstance(result, Lead):
-            command.report(f"attempt {result.details().attempt}")
+            command.report(describe(result))
             await table.aio.settle(settlement(result, await asyncio.wrap_future(command.ending)))
             result = "ok"
         command.report(text_of(result))
@@ -138,6 +166,9 @@ def execute(table: Table, command: Command) -> str:
         return f"{stats.in_flight} {stats.waiting}"
     if command.verb == "get":
         return text_of(table.get(command.key, "nothing"))
+    if command.verb == "forget" and MODE == "dedupe":
+        decorated(table).forget(command)
+        return "ok"
     arguments = [argument for argument in (command.key, command.value) if argument]
     getattr(table, command.verb)(*arguments)
     return "ok"
@@ -152,16 +183,19 @@ def main() -> None:
         command = Command(line)
         if command.verb in ("run", "begin", "renew"):
             calls[command.id] = command
-            if sys.argv[1] == "asyncio":
+            if MODE == "asyncio":
                 asyncio.run_coroutine_threadsafe(call_async(table, command), loop)
             else:
                 threading.Thread(target=call, args=(table, command)).start()
+        elif command.verb == "abort":
+            loop.call_soon_threadsafe(calls.pop(command.id).task.cancel)
         elif command.id in calls:
             calls.pop(command.id).ending.set_result(command)
         else:
             with command.reporting_errors():
                 if command.verb == "open":
                     table.close()
+                    decorated.cache_clear()
                     table = open_table(command.options)
                 command.report("ok" if command.verb == "open" else execute(table, command))
     os._exit(0)  # After a failed scenario, other threads may still be waiting.

@@ -1,8 +1,7 @@
 //! The adapter for Rust: `contract_adapter threads` or `contract_adapter async`.
 //!
 //! The adapter executes the driver's commands, which `../README.md` describes. `previous.sh` builds
-//! it for the previous release too, without the calls that are new.
-#![allow(unexpected_cfgs, reason = "only `previous.sh` sets `previous_release`")]
+//! it for the previous release too.
 
 use std::collections::HashMap;
 use std::panic::{self, AssertUnwindSafe};
@@ -26,6 +25,7 @@ fn main() {
     let is_async = env::args().nth(1).expect("pass threads or async") == "async";
     let mut table = Arc::new(Table::Memory(DedupTable::new()));
     let mut endings = HashMap::new();
+    let mut aborts = HashMap::new();
     for line in io::stdin().lines() {
         let command = Command::parse(&line.unwrap());
         let id = command.id.clone();
@@ -38,9 +38,12 @@ fn main() {
                 let (sender, ending) = oneshot::channel();
                 endings.insert(id.clone(), sender);
                 let work = Work { id: id.clone(), ending };
+                let (sender, abort) = oneshot::channel();
+                aborts.insert(id.clone(), sender);
                 let table = Arc::clone(&table);
-                thread::spawn(move || report(&id, || table.call(&command, work, is_async)));
+                thread::spawn(move || report(&id, || table.call(&command, work, abort, is_async)));
             }
+            "abort" => aborts.remove(&id).unwrap().send(()).unwrap(),
             "return" | "fail" | "panic" | "cancel" | "abandon" | "decline" => {
                 let sent = endings.remove(&id).unwrap().send(command);
                 assert!(sent.is_ok(), "the table has dropped the work of call {id}");
@@ -69,6 +72,17 @@ fn ok<T>(_: T) -> String {
 
 fn text(response: &Response) -> String {
     String::from_utf8_lossy(response.data()).into()
+}
+
+/// Receives the driver's command to cancel an async caller.
+type Abort = oneshot::Receiver<()>;
+
+/// Awaits an async `run`, or drops it as `JoinHandle::abort` would.
+async fn abortable<T>(call: impl Future<Output = T>, abort: Abort) -> Option<T> {
+    tokio::select! {
+        outcome = call => Some(outcome),
+        Ok(()) = abort => None,
+    }
 }
 
 struct Command {
@@ -125,8 +139,8 @@ impl Work {
         }
     }
 
-    async fn lead(self, attempt: u32) -> Command {
-        println!("{} attempt {attempt}", self.id);
+    async fn lead(self, attempt: u32, fence: u64) -> Command {
+        println!("{} attempt {attempt} fence {fence}", self.id);
         self.ending.await.unwrap()
     }
 }
@@ -151,6 +165,7 @@ macro_rules! builder {
             stale_for: $command.duration("stale_for"),
             renew_before: $command.duration("renew_before"),
             heartbeat: $command.number("heartbeat").map(|on| on == 1),
+            max_lead: $command.duration("max_lead"),
             max_in_flight: $command.number("max_in_flight"),
             max_waiters: $command.number("max_waiters"),
             on_cancel: $command.get("fail_all").map(|_| OnCancel::FailAll),
@@ -172,26 +187,28 @@ macro_rules! request {
 }
 
 macro_rules! run {
-    ($table:ident, $command:ident, $work:ident, $is_async:ident) => {{
+    ($table:ident, $command:ident, $work:ident, $abort:ident, $is_async:ident) => {{
         let request = request!($table, $command);
         // Only on tokio does an async call refresh in the background.
         let outcome = match ($is_async, $command.get("background").is_some()) {
             _ if $command.get("idle_runtime").is_some() => {
-                IDLE_RUNTIME.block_on(request.try_run_async(future::ready(Ok($command.value()))))
+                let work = future::ready(Ok($command.value()));
+                Some(IDLE_RUNTIME.block_on(request.try_run_async(work)))
             }
-            (true, true) => RUNTIME.block_on(request.try_run_async($work.run())),
-            (true, false) => block_on(request.try_run_async($work.run())),
+            (true, true) => RUNTIME.block_on(abortable(request.try_run_async($work.run()), $abort)),
+            (true, false) => block_on(abortable(request.try_run_async($work.run()), $abort)),
             (false, true) => {
                 let work =
                     || block_on($work.run()).unwrap_or_else(|_| panic::resume_unwind(Box::new(())));
-                request.run_detached(work).map_err(RunError::Table)
+                Some(request.run_detached(work).map_err(RunError::Table))
             }
-            (false, false) => request.try_run(|| block_on($work.run())),
+            (false, false) => Some(request.try_run(|| block_on($work.run()))),
         };
         match outcome {
-            Ok(outcome) => Ok(text(&outcome.value)),
-            Err(RunError::Work(message)) => Ok(format!("failure {message}")),
-            Err(RunError::Table(error)) => Err(error),
+            Some(Ok(outcome)) => Ok(text(&outcome.value)),
+            Some(Err(RunError::Work(message))) => Ok(format!("failure {message}")),
+            Some(Err(RunError::Table(error))) => Err(error),
+            None => Ok("aborted".into()),
         }
     }};
 }
@@ -204,7 +221,7 @@ macro_rules! begin {
             $Begin::Shared(response) | $Begin::Replayed(response) => Ok(text(&response)),
             $Begin::Bypass => Ok("bypass".into()),
             $Begin::Lead(lead) => {
-                let ending = block_on($work.lead(lead.attempt()));
+                let ending = block_on($work.lead(lead.attempt(), lead.fence()));
                 match (ending.verb.as_str(), ending.duration("ttl")) {
                     ("return", None) => $wait(lead.complete(ending.value()))?,
                     ("return", Some(ttl)) => $wait(lead.complete_for(ending.value(), ttl))?,
@@ -234,32 +251,30 @@ impl Table {
             return builder.open(url).map(Self::Store);
         }
         let rejected = command.get("retain_all_but").map(String::from);
-        let builder = with!(builder!(DedupTable::builder(), command),
+        let stated_ttl = |_: &String, value: &Response| {
+            Duration::from_millis(text(value).split_once('@').unwrap().1.parse().unwrap())
+        };
+        let mut builder = with!(builder!(DedupTable::builder(), command),
             completed_ttl: command.duration("ttl"),
             max_completed: command.number("max_completed"),
             max_weight: command.number("max_response_len"),
             weigher: command.get("max_response_len").map(|_| |_: &String, value: &Response| value.data().len()),
             retain: rejected.map(|rejected| move |value: &Response| text(value) != rejected),
+            ttl_from: command.get("ttl_from").map(|_| stated_ttl),
         );
-        #[cfg(not(previous_release))]
-        let builder = {
-            let hook = |_: &String, value: &Response| {
-                Duration::from_millis(text(value).split_once('@').unwrap().1.parse().unwrap())
-            };
-            let builder = with!(builder, ttl_from: command.get("ttl_from").map(|_| hook));
-            let is_by_popularity = command.get("evict_by_popularity").is_some();
-            if is_by_popularity { builder.evict_by_popularity() } else { builder }
-        };
+        if command.get("evict_by_popularity").is_some() {
+            builder = builder.evict_by_popularity();
+        }
         Ok(Self::Memory(builder.build()))
     }
 
-    fn call(&self, command: &Command, work: Work, is_async: bool) -> Reply {
+    fn call(&self, command: &Command, work: Work, abort: Abort, is_async: bool) -> Reply {
         use onceflight::idempotency::Begin as BlockingBegin;
         use std::convert::identity;
 
         match (self, command.verb.as_str(), is_async) {
-            (Self::Memory(table), "run", _) => run!(table, command, work, is_async),
-            (Self::Store(table), "run", _) => run!(table, command, work, is_async),
+            (Self::Memory(table), "run", _) => run!(table, command, work, abort, is_async),
+            (Self::Store(table), "run", _) => run!(table, command, work, abort, is_async),
             // In memory, `begin_async` takes a key but no options.
             (Self::Memory(table), _, true) if command.fields.len() == 1 => {
                 begin!(block_on(table.begin_async(command.key())), Begin, work, identity)
@@ -304,7 +319,6 @@ impl Table {
                 Ok("ok".into())
             }
             (Self::Store(table), "evict") => table.evict(command.key()).map(ok),
-            #[cfg(not(previous_release))]
             (Self::Memory(table), "forget_if") => {
                 table.forget_if(command.key(), &command.value()).map(ok)
             }
