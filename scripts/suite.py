@@ -3,7 +3,8 @@
 
 The lanes of a stage run concurrently, and the steps of a lane run in order. A failed step doesn't stop later steps.
 Each step's output is written to target/logs/SUITE, and is printed if the step fails. The final report has the duration
-of each step, the slowest tests, and the total as "N passed, N failed, N skipped".
+of each step, the slowest tests, and the total as "N passed, N failed, N skipped". A scenario of the contract that does
+not apply to a language or a store is not a skipped test, and has its own column.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ FAILED_COUNT = re.compile(r"(\d+) (?:failed|timed out)")
 # Rust's test harness cannot skip a test at run time, so such a test prints this notice and counts as passed.
 SKIP_NOTICE = re.compile(r"^.*\S SKIPPED: ", re.MULTILINE)
 SKIPPED_COUNT = re.compile(r"(\d+) (?:skipped|ignored)")
+NOT_APPLICABLE_COUNT = re.compile(r"(\d+) not applicable")
 # A line that names a failure.
 FAILURE = re.compile(r"^.*\b(?:FAIL|FAILED|SUBFAILED|ERROR|TIMEOUT|SIG[A-Z]+|SUMMARY)\b.*$", re.MULTILINE)
 # A test's duration and name, as cargo-nextest or pytest prints them.
@@ -46,6 +48,7 @@ class Result:
     passed: int = 0
     failed: int = 0
     skipped: int = 0
+    not_applicable: int = 0
     skip_reason: str = ""  # This is set if the whole step was skipped.
 
 
@@ -76,11 +79,12 @@ def run(step: Step, log: Path) -> Result:
     failed = sum(int(number) for before, _, after in counts for number in FAILED_COUNT.findall(before + after))
     passed = sum(int(number) for _, number, _ in counts)
     skipped = sum(int(number) for _, _, after in counts for number in SKIPPED_COUNT.findall(after))
+    not_applicable = sum(int(number) for _, _, after in counts for number in NOT_APPLICABLE_COUNT.findall(after))
     notices = len(set(SKIP_NOTICE.findall(output)))
     passed -= notices
     skipped += notices
     seconds, cpu_seconds = time.monotonic() - started, used.ru_utime + used.ru_stime
-    return Result(step.name, output, seconds, cpu_seconds, passed, failed or int(code != 0), skipped)
+    return Result(step.name, output, seconds, cpu_seconds, passed, failed or int(code != 0), skipped, not_applicable)
 
 
 def run_lane(lane: Lane, logs: Path, results: list[Result]) -> None:
@@ -101,10 +105,11 @@ def log_line(text: str) -> None:
 
 def report(results: list[Result]) -> bool:
     """Prints the report. Returns True if at least one test ran and none failed."""
-    print(f"\n{'step':24} {'seconds':>8} {'of CPU':>8} {'passed':>8} {'failed':>8} {'skipped':>8}")
+    print(f"\n{'step':24} {'seconds':>8} {'of CPU':>8} {'passed':>8} {'failed':>8} {'skipped':>8} {'n/a':>8}")
     for result in results:
         times = f"{result.seconds:8.0f} {result.cpu_seconds:8.0f}"
-        print(f"{result.step:24} {times} {result.passed:8} {result.failed:8} {result.skipped:8} {result.skip_reason}")
+        counts = f"{result.passed:8} {result.failed:8} {result.skipped:8} {result.not_applicable:8}"
+        print(f"{result.step:24} {times} {counts} {result.skip_reason}")
     tests = {(float(seconds), name) for result in results for seconds, name in TEST_TIME.findall(result.output)}
     print("\nslowest tests")
     for duration, name in sorted(tests, reverse=True)[:SLOWEST]:
@@ -116,6 +121,8 @@ def report(results: list[Result]) -> bool:
             print("\n".join(list(lines)[:FAILURES_SHOWN]))
     passed, failed = sum(result.passed for result in results), sum(result.failed for result in results)
     skipped = sum(result.skipped for result in results)
+    if not_applicable := sum(result.not_applicable for result in results):
+        print(f"\n{not_applicable} combinations of a scenario and a language or store do not apply (n/a)")
     print(f"\nin {time.monotonic() - STARTED:.0f} s:\n{passed} passed, {failed} failed, {skipped} skipped")
     return passed > 0 and failed == 0
 
