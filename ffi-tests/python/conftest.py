@@ -1,16 +1,19 @@
 """Configures pytest for the Python tests.
 
-The library under test is $ONCEFLIGHT_LIBRARY, or else target/release/libonceflight.so. Tests that need a database
-server run if its URL is set, as it is under `scripts/servers.sh run`.
+The library under test is $ONCEFLIGHT_LIBRARY, or else the one in target/debug, or else the one in target/release. Tests
+that need a database server run if its URL is set, as it is under `scripts/servers.sh run`.
 """
 
 import importlib.util
 import os
 import re
 import sys
+from pathlib import Path
 from unittest import mock
 
 import pytest
+
+TARGET = Path(__file__).resolve().parents[2] / os.environ.get("CARGO_TARGET_DIR", "target")
 
 # The `nightly` marker is set here, because several of these files must stay as they were first released.
 NIGHTLY = re.compile(
@@ -32,7 +35,7 @@ NIGHTLY = re.compile(
     re.VERBOSE,
 )
 # Only these classes of django_cases.py depend on the database. The others test how requests are read.
-DJANGO_ON_SERVERS = {"Commits", "Payments", "LongViews", "Outage"}
+DJANGO_ON_SERVERS = {"Commits", "Payments", "LongViews", "HungViews", "Outage"}
 
 
 def pytest_addoption(parser):
@@ -49,7 +52,24 @@ def pytest_addoption(parser):
     )
 
 
+def find_library():
+    """Returns the library under test, or stops the run with the command that builds it."""
+    if chosen := os.environ.get("ONCEFLIGHT_LIBRARY"):
+        if not os.path.exists(chosen):
+            raise pytest.UsageError(f"ONCEFLIGHT_LIBRARY names {chosen}, which does not exist")
+        return chosen
+    for profile in ("debug", "release"):
+        if (library := TARGET / profile / "libonceflight.so").exists():
+            return str(library)
+    raise pytest.UsageError("the tests need the C library: build it with `cargo build -p onceflight-c`")
+
+
+def pytest_report_header():
+    return f"library: {os.environ['ONCEFLIGHT_LIBRARY']}"
+
+
 def pytest_configure(config):
+    os.environ["ONCEFLIGHT_LIBRARY"] = find_library()
     if config.getoption("--all"):
         os.environ["ONCEFLIGHT_TEST_ALL"] = "1"
     # The tests start hundreds of processes, each of which would otherwise compile the package again.
@@ -67,6 +87,10 @@ def pytest_collectstart(collector):
     """Sets up Django for django_cases.py, which imports models."""
     if not isinstance(collector, pytest.Module) or collector.path.name != "django_cases.py":
         return
+    if not importlib.util.find_spec("django"):
+        pytest.exit(
+            "django_cases.py needs Django: run `scripts/tools.sh`, then `target/tools/bin/pytest`", returncode=4
+        )
     import django
 
     # The variables are removed again, because other tests start Django with their own settings.
