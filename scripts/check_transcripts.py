@@ -44,6 +44,11 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 PAGES = [*sorted((ROOT / "docs").rglob("*.md")), *sorted((ROOT / "examples").glob("*/README.md"))]
 TIMEOUT = 300  # A page that hangs must fail the check instead of blocking it.
 
+# The requests on these pages must arrive while the backend sleeps. A loaded machine can delay one of them, so these
+# pages are repeated if their output differs.
+PAGES_THAT_SLEEP = {"observe.md", "slow-server.md"}
+ATTEMPTS = 5
+
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 FILE_NAME = re.compile(r"(?:#|//|/\*) (\w[\w/-]*\.\w+)(?: \*/)?\n")
 COMMAND = re.compile(r"^(\w*)\$ ((?:.*\\\n)*.*)\n", re.MULTILINE)
@@ -232,7 +237,10 @@ def faults_of(page: Path, lib_dir: Path) -> list[str]:
         else:
             steps.append(step)
     if steps:
-        faults.append(transcript_fault(steps, lib_dir))
+        for _ in range(ATTEMPTS if page.name in PAGES_THAT_SLEEP else 1):
+            if (fault := transcript_fault(steps, lib_dir)) is None:
+                break
+        faults.append(fault)
     return [f"{page}: {fault}" for fault in faults if fault]
 
 
