@@ -159,13 +159,34 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             return Err(ErrorKind::Closed.into());
         }
         let takes_stale = self.defaults.staleness.is_set();
-        let cached =
-            shard.find_cached(hash, query).filter(|(_, it)| it.age(takes_stale) != Age::Gone);
+        let cached = shard.find_cached(hash, query).filter(|(_, cached)| {
+            // The first check usually needs only the coarse clock, whereas `age` reads the precise
+            // one.
+            clock::is_in_future(cached.fresh_until()) || cached.age(takes_stale) != Age::Gone
+        });
         let Some((_, cached)) = cached else { return Ok(None) };
         let response = cached.response().ok_or(ErrorKind::NotKept)?.clone();
         self.window.record_hit(cached);
         local.counters.replayed.increment();
         Ok(Some(response))
+    }
+
+    /// Returns the response that `begin_fast` would replay: one that is fresh and has no
+    /// fingerprint. In all other cases, it returns `None` without changing anything.
+    #[inline(always)]
+    pub(super) fn replay_fresh<Q: Query<K>>(&self, query: Q) -> Option<R> {
+        if self.is_forked() {
+            return None;
+        }
+        let hash = folded(query.hash());
+        let local = self.threads.local_unlocked()?;
+        let shard = self.shards.lock(hash);
+        let (_, cached) = shard.find_cached(hash, query)?;
+        let response = cached.replay_plain()?.clone();
+        self.window.record_hit(cached);
+        drop(shard);
+        local.counters.replayed.increment();
+        Some(response)
     }
 
     /// Returns the unexpired response of a key, without counting a hit.

@@ -127,6 +127,7 @@ where
     }
 
     /// Becomes the leader, or waits for the current one. See [`DedupTable::begin`].
+    #[inline(always)]
     pub fn begin(self) -> Result<Begin<'t, K, V>, Error> {
         if self.has_default_options() {
             let thread = if self.same_thread { thread::serial() } else { 0 };

@@ -1,5 +1,9 @@
 //! `run_async` for the in-memory table: a non-blocking begin, and work that all callers poll (see
 //! `work.rs`).
+//!
+//! The future of an `async fn` reserves space for its arguments, in addition to the future that it
+//! passes them to. Each public method therefore boxes the work itself, instead of calling another
+//! public method, so that the call's future contains the work only once.
 
 use std::borrow::Borrow;
 use std::convert::Infallible;
@@ -60,7 +64,11 @@ where
         Q: Hash + Eq + ToOwned + ?Sized,
         Q::Owned: Into<K>,
     {
-        self.request(key).run_async(work).await
+        if let Some(outcome) = self.replay_fresh(key) {
+            return Ok(outcome);
+        }
+        let work = infallible(Box::pin(work));
+        self.request(key).run_shared(work).await.map_err(RunError::into_table_error)
     }
 
     /// Like [`run_async`](Self::run_async), for work that can fail. Errors are shared exactly as
@@ -88,7 +96,28 @@ where
         Q: Hash + Eq + ToOwned + ?Sized,
         Q::Owned: Into<K>,
     {
-        self.request(key).try_run_async(work).await
+        if let Some(outcome) = self.replay_fresh(key) {
+            return Ok(outcome);
+        }
+        self.request(key).run_shared(Box::pin(work)).await
+    }
+
+    /// Serves a cache hit for a request with default options. Building the futures of the general
+    /// path takes longer than this lookup, and so does boxing the work.
+    #[inline(always)]
+    fn replay_fresh<Q>(&self, key: &Q) -> Option<Outcome<V>>
+    where
+        K: Borrow<Q>,
+        Q: Hash + Eq + ToOwned + ?Sized,
+        Q::Owned: Into<K>,
+    {
+        // A table without a TTL rarely has a hit, so the extra lookup would only slow it down. A
+        // hit may also have to poll its key's refresh, which only the general path does.
+        if !self.table.config.has_ttl() || self.table.refresher.needs_assistance() {
+            return None;
+        }
+        let value = self.table.replay_fresh(self.query(key))?.into_value();
+        Some(Outcome { value, role: Role::Replayed })
     }
 }
 
@@ -106,12 +135,32 @@ where
         self,
         work: impl Future<Output = V> + Send + 'static,
     ) -> Result<Outcome<V>, Error> {
-        let work = async move { Ok::<_, Infallible>(work.await) };
-        self.try_run_async(work).await.map_err(RunError::into_table_error)
+        if let Some(outcome) = self.replay_fresh() {
+            return Ok(outcome);
+        }
+        self.run_shared(infallible(Box::pin(work))).await.map_err(RunError::into_table_error)
     }
 
     /// See [`DedupTable::try_run_async`].
     pub async fn try_run_async<E: Send + Sync + 'static>(
+        self,
+        work: impl Future<Output = Result<V, E>> + Send + 'static,
+    ) -> Result<Outcome<V>, RunError<E>> {
+        if let Some(outcome) = self.replay_fresh() {
+            return Ok(outcome);
+        }
+        self.run_shared(Box::pin(work)).await
+    }
+
+    /// Serves a cache hit if the request has default options. The lookup knows none of the
+    /// request's options, so it would not detect a mismatch of fingerprints.
+    #[inline(always)]
+    fn replay_fresh(&self) -> Option<Outcome<V>> {
+        if self.has_default_options() { self.table.replay_fresh(self.key) } else { None }
+    }
+
+    /// The general path of `run_async` and `try_run_async`.
+    async fn run_shared<E: Send + Sync + 'static>(
         mut self,
         work: impl Future<Output = Result<V, E>> + Send + 'static,
     ) -> Result<Outcome<V>, RunError<E>> {
@@ -154,6 +203,10 @@ where
         };
         Ok(Outcome { value, role })
     }
+}
+
+async fn infallible<V>(work: impl Future<Output = V>) -> Result<V, Infallible> {
+    Ok(work.await)
 }
 
 /// Does the work, and settles its lead.
