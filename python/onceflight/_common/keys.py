@@ -49,7 +49,7 @@ def to_bytes(data: Bytes) -> bytes:
 
 
 def join(items: Iterable[bytes]) -> bytes:
-    return b"".join(b"%d:%s" % (len(item), item) for item in items)
+    return b"".join([b"%d:%s" % (len(item), item) for item in items])
 
 
 def _advice(value: object) -> str:

@@ -35,8 +35,9 @@ from datetime import date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
+from functools import lru_cache, partial
 from numbers import Integral
-from pathlib import PurePath
+from pathlib import PosixPath, PurePath, PurePosixPath, PureWindowsPath, WindowsPath
 from pickle import PicklingError
 from types import BuiltinFunctionType, FunctionType, MemberDescriptorType
 from typing import Any, Callable, Dict, Iterable, Optional, Tuple
@@ -51,6 +52,7 @@ KEY_LEN = 64 << 10  # This is the library's default max_key_len.
 READABLE_PREFIX_LEN = 100  # This many bytes of a longer key stay readable in logs and for operators.
 DEFAULT_KEY = b"\xffargs:"  # This separates the scope from the arguments in a default key of ``@dedupe``.
 REFERENCE = b"\xffreference:"  # This is the tag of the values that version 0.1.1 rejected.
+CACHED_ZONES = 128  # The encodings of this many time zones are cached.
 _SHORTENED = b"\xffsha256:"
 
 
@@ -72,6 +74,11 @@ _TEXT_ENCODERS: Tuple[Tuple[type, Callable[[Any], str]], ...] = (
     (time, lambda value: value.isoformat()),
     (timedelta, str),
     (PurePath, str),
+)
+
+_STANDARD_TYPES = (
+    *(str, bytes, bytearray, memoryview, Integral, UUID, Enum, tuple, list, dict, set, frozenset),
+    *(base for base, _ in _TEXT_ENCODERS),
 )
 
 
@@ -155,19 +162,38 @@ def _bytes(value: Any, is_state: bool = False, is_exact: bool = False) -> bytes:
     """``is_state`` marks an object's pickled state, which may refer to classes and functions. ``is_exact`` selects the
     stricter encoding of ``encode_argument``.
     """
-
-    def each(tag: str, *items: Any) -> bytes:
-        return _tagged(tag, [_bytes(item, is_state, is_exact) for item in items])
-
     kind = type(value)
+    if kind is str:
+        return to_key(value)
+    if kind is int:
+        return b"\xffint:%d" % value
+    if is_exact and kind in _COMMON_ENCODERS:
+        return _COMMON_ENCODERS[kind](value)
     if kind is list or kind is dict or kind is tuple:
         return encode_container(value, lambda item: _bytes(item, is_state, is_exact))
     if value is None or isinstance(value, bool):
         return b"\xff" + repr(value).encode()
-    numpy, pandas = sys.modules.get("numpy"), sys.modules.get("pandas")
+    numpy = sys.modules.get("numpy")
     # A timedelta64 is also an Integral.
     if numpy is not None and isinstance(value, (numpy.datetime64, numpy.timedelta64)):
-        return each("numpy", str(value))
+        return _each(is_state, is_exact, "numpy", str(value))
+    if isinstance(value, _STANDARD_TYPES):
+        return _encode_standard(value, is_state, is_exact)
+    return _encode_object(value, is_state, is_exact)
+
+
+def _each(is_state: bool, is_exact: bool, tag: str, *items: Any) -> bytes:
+    """Encodes the items, and tags the result. A comprehension would add a stack frame to each level of nesting."""
+    encoded = []
+    for item in items:
+        encoded.append(_bytes(item, is_state, is_exact))
+    return _tagged(tag, encoded)
+
+
+def _encode_standard(value: Any, is_state: bool, is_exact: bool) -> bytes:
+    """Encodes an instance of one of the ``_STANDARD_TYPES``, or of a subclass."""
+    kind = type(value)
+    each = partial(_each, is_state, is_exact)
 
     def with_attributes(base: type, content: bytes) -> bytes:
         if kind is base:
@@ -204,9 +230,15 @@ def _bytes(value: Any, is_state: bool = False, is_exact: bool = False) -> bytes:
         return with_attributes(dict, _tagged("dict", pairs if isinstance(value, OrderedDict) else sorted(pairs)))
     if isinstance(value, (set, frozenset)):
         return with_attributes(set, _tagged("set", sorted(_bytes(item, is_state, is_exact) for item in value)))
-    for base, text in _TEXT_ENCODERS:
-        if isinstance(value, base):
-            return with_attributes(base, each(base.__name__.lower(), text(value)))
+    base, text = next(encoder for encoder in _TEXT_ENCODERS if isinstance(value, encoder[0]))
+    return with_attributes(base, each(base.__name__.lower(), text(value)))
+
+
+def _encode_object(value: Any, is_state: bool, is_exact: bool) -> bytes:
+    """Encodes a value that has none of the ``_STANDARD_TYPES``."""
+    kind = type(value)
+    each = partial(_each, is_state, is_exact)
+    numpy, pandas = sys.modules.get("numpy"), sys.modules.get("pandas")
     if dataclasses.is_dataclass(kind) and has_value(kind):
         return each("dataclass", _class(kind), _fields(value))
     if numpy is not None and isinstance(value, numpy.generic):
@@ -230,6 +262,50 @@ def _bytes(value: Any, is_state: bool = False, is_exact: bool = False) -> bytes:
     return encoded if has_value(kind) else REFERENCE + encoded
 
 
+def _encode_date(value: date) -> bytes:
+    return _tagged_text(b"date", value.isoformat())
+
+
+def _encode_datetime(value: datetime) -> bytes:
+    if value.tzinfo is None:
+        return _subclass(type(value), _encode_date(value))
+    text = value.isoformat().encode()
+    zone = _encode_zone(*_zone(value))
+    return b"\xffzoned:%d:%s%d:%s6:\xffint:%d" % (len(text), text, len(zone), zone, value.fold)
+
+
+@lru_cache(maxsize=CACHED_ZONES, typed=True)
+def _encode_zone(*names: str | None) -> bytes:
+    return _bytes(list(names), is_exact=True)
+
+
+def _encode_decimal(value: Decimal) -> bytes:
+    return _tagged_text(b"decimal", _decimal(value))
+
+
+def _encode_path(value: PurePath) -> bytes:
+    return _subclass(type(value), _tagged_text(b"purepath", str(value)))
+
+
+def _subclass(kind: type, content: bytes) -> bytes:
+    """Encodes an instance of a subclass that adds no attributes. ``content`` is its encoding as the base class."""
+    return _tagged("subclass", [_loose_class(kind).encode(), b"\xffbytes:" + content])
+
+
+def _tagged_text(tag: bytes, text: str) -> bytes:
+    content = text.encode("utf-8", "surrogatepass")
+    return b"\xff%s:%d:%s" % (tag, len(content), content)
+
+
+_COMMON_ENCODERS: Dict[type, Callable[[Any], bytes]] = {
+    date: _encode_date,
+    datetime: _encode_datetime,
+    Decimal: _encode_decimal,
+    **dict.fromkeys((PosixPath, PurePosixPath, PureWindowsPath, WindowsPath), _encode_path),
+}
+"""Faster encoders for the arguments of exactly these types. Each returns the same bytes as ``_encode_standard``."""
+
+
 def _class(kind: type) -> str:
     try:
         return class_name(kind)
@@ -244,7 +320,11 @@ def _loose_class(kind: type) -> str:
     """Like ``_class``, but accepts a local class, whose name may be ambiguous. An ambiguous name is harmless here,
     because the value is also identified by its content.
     """
-    return class_name(kind) if has_name(kind) else f"{kind.__module__}:{kind.__qualname__}"
+    module = kind.__module__
+    # Only the name of a script's class depends on whether the lookup finds the class.
+    if module in ("__main__", "__mp_main__") and has_name(kind):
+        return class_name(kind)
+    return f"{module}:{kind.__qualname__}"
 
 
 def _zone(value: datetime | time) -> list[str | None]:
