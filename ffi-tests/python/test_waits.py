@@ -59,7 +59,7 @@ class Threads(unittest.TestCase):
                 return inner
 
             Thread(table.run, "page", work).result().result()
-        self.assertRegex(logged.output[0], r"'page', which is led by the thread 'Thread-.*test_waits\.py:\d+$")
+        self.assertRegex(logged.output[0], r"'page', which is led by the thread 'Thread-.*test_waits\.py:\d+\. ")
 
     def test_another_thread_can_wait_for_running_work(self):
         with FREQUENT_CHECKS, Table() as table, ThreadPoolExecutor(1) as pool:

@@ -23,7 +23,7 @@ from functools import partial
 from ctypes import POINTER, c_char_p, c_int, c_int32, c_size_t, c_ubyte, c_uint32, c_uint64, c_void_p
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Callable, ClassVar, Dict, List, Optional, Set, Tuple, Type, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, ClassVar, Dict, List, Optional, Tuple, Type, TypeVar
 
 from ._common import green_threads as _green
 from ._common.checks import Duration
@@ -32,6 +32,9 @@ from ._common.keys import Bytes as Bytes
 from ._common.keys import Key as Key
 from ._common.keys import to_key as to_key
 from .errors import OnceflightError, error_for
+
+if TYPE_CHECKING:
+    from ._table.long_waits import LongWaits
 
 LEAD, SHARED, REPLAYED, PENDING, BYPASS, REFUSED = 1, 2, 3, 4, 5, 6
 E_TIMEOUT, E_STALE, E_FORKED, E_BUFFER = -4, -5, -12, -15
@@ -533,13 +536,12 @@ class Core(Handle):
 
     _free = lib.table_free
 
-    def __init__(self, url: str, options: Optional[int]) -> None:
+    def __init__(self, url: str, options: Optional[int], long_waits: LongWaits) -> None:
         self.spares: deque[Any] = deque(maxlen=SPARES)
         """Grants of this core that were used up."""
         self.leading: Dict[bytes, Any] = {}
         """By key: who leads it in this process. See outcome.Leader."""
-        self.told: Set[Any] = set()
-        """Those whose followers have logged that they wait for long."""
+        self.long_waits = long_waits
         self.durable = not in_memory(url)
         self.calls: Any = StoreCalls() if self.durable else quick
         """For a call that begins or settles, however short."""

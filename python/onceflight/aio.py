@@ -21,7 +21,7 @@ from ._table.one_at_a_time import AsyncLock
 from ._table.event_pump import Pump
 from ._table.run import CALL, Begin, Drop, Raised, Renew, Reply, Settle, Steps, steps
 from ._table.stale import FRESH, takes_stale
-from ._table.waits import started_by
+from ._table.long_waits import started_by
 from .outcome import Begun
 
 if TYPE_CHECKING:

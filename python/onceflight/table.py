@@ -57,7 +57,6 @@ T = TypeVar("T")
 SLICE = 0.05  # seconds: the longest a Ctrl-C waits for the main thread to come back from C
 FIRST_MS = 1000  # the longest timeout that a thread waits out by itself
 STORE_MS = 5000
-STORE_TTL_MS = 86_400_000  # the library's default TTL over a store
 
 
 class Stats(NamedTuple):
@@ -272,7 +271,7 @@ class Table(Cache, Many, Operators):
         staleness.put(request)
 
     def _check_renew_before(self, renew_before_ms: int, ttl: Optional[Duration]) -> None:
-        ttl_ms = to_ms(ttl, self._ttl_ms or (STORE_TTL_MS if self._keeps(None) else 0))
+        ttl_ms = to_ms(ttl, self._default_ttl_ms())
         if 0 < ttl_ms < renew_before_ms and not self._has_warned_of_renewals:
             self._has_warned_of_renewals = True
             warn_of_constant_renewals(renew_before_ms, ttl_ms)
@@ -478,24 +477,23 @@ class Table(Cache, Many, Operators):
         """
         core, green = grant.core, are_threads_green()
         most = SLICE if threading.current_thread() is threading.main_thread() else FOREVER
-        with Wait(core, name, request.timeout_ms) as wait:
+        with Wait(core, name, request.timeout_ms, None, request.ttl_ms) as wait:
             is_short = most == FOREVER and request.timeout_ms <= FIRST_MS
             if self._durable and not green and (is_short or self._may_ask_once(request, name, most != FOREVER)):
                 code = self._ask_store(request, grant, FIRST_MS if is_short else 0)
                 if code != E_TIMEOUT or not request.timeout_ms:
-                    return code
+                    return wait.end(code)
             with Queue(watched=green) as queue:
                 code = quick.begin_async(
                     core.pointer, byref(request), queue._pointer, 1, grant.lead_out, grant.response_out
                 )  # fmt: skip
                 if code != PENDING:
-                    return code
+                    return wait.end(code)
                 due = monotonic() + wait.pause
                 while not _next(queue, grant, min(most, due - monotonic()), green):
                     if monotonic() >= due:
                         due = monotonic() + wait.check()
-        outcome: int = grant.event.outcome  # the detail of an error is this thread's last
-        return outcome
+        return wait.end(grant.event.outcome)  # the detail of an error is this thread's last
 
     def _may_ask_once(self, request: _native.Request, name: bytes, is_main: bool) -> bool:
         """One question, without a wait for a leader: who waited and began again would miss a flight that was forgotten

@@ -10,12 +10,14 @@ from __future__ import annotations
 
 from contextlib import suppress
 from contextvars import copy_context
+from math import inf
 from threading import RLock, Thread
 from typing import Any, AsyncIterator, Callable, Iterator, List, Optional
 
 from .._client_call import Call
 from .._common.loops import call_soon, run_blocking, spawn
 from .._common.streams import END, TIMED_OUT, Reader, Stream
+from .._table.waits import wait_for_item
 from ..errors import OnceflightError
 from .detached import set_sending
 from .responses import AsyncLiveResponse, LiveResponse
@@ -45,6 +47,7 @@ class Source:
         call = self._shared.call
         if call.is_async:
             self._spawn_token.clear()
+        self._stream.count_wait = self._shared.count_wait
         self._stream.start(self, finishes=call.has_idempotency_key())
         self._shared.settle_as_stream(self._stream)
         if call.is_async:
@@ -129,6 +132,7 @@ class Source:
 
     def _add(self, chunk: bytes) -> None:
         if chunk:
+            self._shared.note_progress()
             self._stream.add(chunk, len(chunk))
         if self._stream.is_too_long:
             self._body.clear()
@@ -169,7 +173,10 @@ def subscribe(reader: Reader, call: Call, response: Any) -> LiveResponse:
         try:
             if not call.is_async:
                 source.read_for(reader)
-            chunk = await reader.next_async(timeout) if call.is_async else reader.next(timeout)
+            if response is None:
+                chunk = await wait_for_item(reader, inf if timeout is None else timeout, call.is_async)
+            else:
+                chunk = await reader.next_async(timeout) if call.is_async else reader.next(timeout)
         except Exception as error:
             raise failure(error)  # noqa: B904 - it may be the same error
         if chunk is TIMED_OUT:

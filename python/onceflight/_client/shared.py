@@ -25,6 +25,8 @@ from weakref import ref
 
 from .._client_call import Call
 from .._common.streams import Stream
+from .._table.followed import followed_lead, note_item
+from .._table.waits import Follower
 from ..errors import OnceflightError
 from ..outcome import Lead
 from . import policy
@@ -32,6 +34,9 @@ from .responses import LiveResponse, ResponseData
 
 FAILED = -1  # The pseudo-status of an error. Its data is the error's name, its text and its ``Known``.
 STREAMED = -2  # The pseudo-status of a stream that the callers have already joined.
+
+LIMIT_REQUEST = "To let another caller send a request that hangs, give each request a timeout, or set within"
+DECLARE_READ = "This request is not sent again. If it only reads, send it inside `with wish(reads=True):`"
 
 
 def complete(lead: Lead, call: Call, ttl: float, data: bytes, status: int) -> None:
@@ -44,6 +49,13 @@ def complete(lead: Lead, call: Call, ttl: float, data: bytes, status: int) -> No
         lead.complete(data, status)
     else:
         lead.complete_for(ttl, data, status)
+
+
+def _advice(call: Call) -> str:
+    """Returns what the log recommends if the request hangs."""
+    if call.options.at_most_once:
+        return ""
+    return LIMIT_REQUEST if call.anyone_may_resend() else DECLARE_READ
 
 
 class SharedRequest:
@@ -77,6 +89,10 @@ class SharedRequest:
         self._head: Optional[ResponseData] = None
         self._body: List[bytes] = []
         self._length = 0
+        assert lead._grant is not None and lead._grant.leader is not None
+        self._key = lead._grant.name
+        self._leader = lead._grant.leader
+        followed_lead(self._leader).advice = _advice(call)
 
     @property
     def is_settled(self) -> bool:
@@ -84,6 +100,15 @@ class SharedRequest:
 
     def followers(self) -> int:
         return self._lead.followers()
+
+    def count_wait(self, since: float, is_leaving: bool) -> float:
+        """Counts a follower's wait for a chunk of the stream; see ``Stream.count_wait``."""
+        return Follower(self._lead._core, self._key, since).log_if_long(self._leader, is_leaving)
+
+    def note_progress(self) -> None:
+        """Records that data has arrived, so that the followers of a long response are not logged."""
+        self.last_received_at = time.monotonic()
+        note_item(self._leader)
 
     def leave(self) -> bool:
         """Records that the first caller has left. Returns whether the request continues for its followers."""
@@ -112,7 +137,8 @@ class SharedRequest:
         return True
 
     def on_head(self, live: LiveResponse) -> None:
-        self.last_received_at, self._head = time.monotonic(), live.head
+        self.note_progress()
+        self._head = live.head
         # Identical writes stay coalesced even if the response is an event stream.
         is_stream = live.head.kind in policy.EVENTS and not self.call.writes()
         if is_stream or live.head.reader == "" or (live.head.length or 0) > self.call.options.max_response:
@@ -123,6 +149,8 @@ class SharedRequest:
     def settle_as_stream(self, stream: Stream) -> None:
         """Settles the lead, so that the followers read the response from this stream."""
         self._stream = stream
+        followed_lead(self._leader).advice = ""  # No option limits a stream that has readers.
+        self.note_progress()
         self._settle("led", lambda: self._lead.complete_for(0, status=STREAMED))
 
     def hand_to_caller(self, live: LiveResponse) -> None:
@@ -141,7 +169,7 @@ class SharedRequest:
             live.read_for_followers()
 
     def add(self, chunk: bytes) -> None:
-        self.last_received_at = time.monotonic()
+        self.note_progress()
         if not self.is_settled:
             self._body.append(chunk)
             self._length += len(chunk)

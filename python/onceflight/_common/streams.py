@@ -86,6 +86,8 @@ class Stream:
         self.expires_at = float("inf")
         self.on_unwanted: Callable[[], object] = lambda: None
         """Interrupts a producer that is waiting for its source. Any thread may call it."""
+        self.count_wait: Callable[[float, bool], float] = lambda since, is_leaving: float("inf")
+        """Counts a reader's wait for another caller's item, and returns the seconds until it should be called again."""
         self._key, self._max_bytes, self._finishes = key, max_bytes, False
         self._items: Dict[int, Tuple[Any, int]] = {}  # Each item is paired with its size.
         self._first = self._count = self._size = 0

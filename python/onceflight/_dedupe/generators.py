@@ -19,21 +19,22 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, AsyncIterator, Dict, Hashable, Iterator, List, Optional, Tuple
 
 from .._common import loops, streams
-from .._common.checks import Duration
 from .._common.streams import END, TIMED_OUT, Reader, Stream
-from .._native import FOREVER, to_ms
+from .._native import DEFAULT, to_ms
 from .._table.background import current_call
+from .._table.followed import note_item
 from .._table.to_thread import to_thread
+from .._table.waits import CHECK_INTERVAL, Follower, wait_for_item
 from .._values.sizes import ATOMS, size_of
 from ..errors import CalleeFailed, Cancelled, Stale, Timeout, WouldDeadlock
 from .container_copies import ContainerCopies
 
 if TYPE_CHECKING:
+    from ..outcome import Leader
     from ..table import Table
     from .call import Call
 
 DEFAULT_MAX_BYTES = 16 << 20  # This is the default size limit of a stream.
-STORE_LEASE_MS = 30_000  # This is the native library's default lease for a table with a store.
 
 RESTART: Any = object()
 """Tells a reader to join a new stream."""
@@ -119,7 +120,7 @@ async def follow(reader: Reader, timeout: Optional[float], is_async: bool) -> An
         lost_at = max(stream.expires_at, start + lease) if reader.position else stream.expires_at
         wait = max(min(deadline, lost_at, monotonic() + lease) - monotonic(), 0)
         try:
-            item = await reader.next_async(None if wait == inf else wait) if is_async else reader.next(wait)
+            item = await wait_for_item(reader, wait, is_async)
         except Interrupted:
             if reader.position:
                 raise
@@ -140,17 +141,21 @@ def join(table: Table, name: bytes, options: Dict[str, Any], owner: object = Non
         stream_key(table, name, options), DEFAULT_MAX_BYTES if max_bytes is None else max_bytes, owner
     )
     if reader.stream.producer is None:
-        reader.stream.lease = _lease(table, options["lease"])
+        reader.stream.lease = table._lead_limit(to_ms(options["lease"], DEFAULT))
+        reader.stream.count_wait = partial(_count_wait, table, name, options, None)
     return reader
 
 
-def _lease(table: Table, lease: Optional[Duration]) -> Optional[float]:
-    """Returns the seconds after which the table may replace a leader, or None if a running leader is never replaced."""
-    settings = table._settings
-    lease_ms = to_ms(lease, settings["lease_ms"] or (STORE_LEASE_MS if table._durable else FOREVER))
-    if lease_ms != FOREVER and (table._durable if settings["heartbeat"] is None else settings["heartbeat"]):
-        lease_ms = max(lease_ms, settings["max_lead_ms"] or FOREVER)
-    return None if lease_ms == FOREVER else lease_ms / 1000
+def _count_wait(
+    table: Table, name: bytes, options: Dict[str, Any], leader: Optional[Leader], since: float, is_leaving: bool
+) -> float:
+    """Implements ``Stream.count_wait``. ``leader`` is None until the generator starts. Until then, the stream's
+    producer may itself be a follower, and its readers wait for the same lead.
+    """
+    if not table._is_open():
+        return CHECK_INTERVAL
+    follower = Follower(table._core, table._name(name), since, to_ms(options["ttl"], DEFAULT))
+    return follower.log_if_long(leader or table._core.leading.get(follower.name), is_leaving)
 
 
 def _join(table: Table, name: bytes, fn: Call, options: Dict[str, Any]) -> Tuple[Reader, Optional[Producer]]:
@@ -178,6 +183,7 @@ class Producer:
         self._has_run = False
         self._items: Optional[List[Any]] = []
         """None once the items are too large to cache."""
+        self._leader: Optional[Leader] = None
 
     def run(self) -> None:
         self._begin(get_ident())
@@ -231,6 +237,8 @@ class Producer:
     def _open_source(self) -> Any:
         """Calls the generator function, now that this caller has the lead."""
         self._has_run = True
+        self._leader = self._table._core.leading.get(self._table._name(self._name))
+        self._stream.count_wait = partial(_count_wait, self._table, self._name, self._options, self._leader)
         if self._stream.lease is not None:
             self._stream.expires_at = monotonic() + self._stream.lease
         return self._fn()
@@ -288,6 +296,7 @@ class Producer:
 
     def _add(self, item: Any) -> bool:
         """Adds an item, and returns whether it has made the stream too long to cache."""
+        note_item(self._leader)
         if self._options["copy"]:  # The generator may mutate the item later.
             item = copy.deepcopy(item)
         if type(item) in ATOMS:  # Most items are strings, and this takes a quarter of the time of ``size_of``.

@@ -14,19 +14,24 @@ from .. import _native
 from .._common import fork
 from .._common.checks import Duration
 from .._common.warn import warn
-from .._native import E_FORKED, E_TIMEOUT, Core, check, lib, quick
+from .._native import DEFAULT, E_FORKED, E_TIMEOUT, FOREVER, Core, check, lib, quick
 from .._objects import Objects
 from .._request import make_request
 from .._values.names import KEY_LEN, shortened, to_name
 from ..errors import Closed, OnceflightError, error_for
 from ..outcome import ASKED, Grant, Response
 from . import events
+from .long_waits import LongWaits
 from .native_cache import NativeCache, object_id
 from .stale import Staleness
 
 if TYPE_CHECKING:
     from .._records import Serializer
     from ..dedupe import Names
+
+# These are the native library's defaults for a table with a store.
+STORE_LEASE_MS = 30_000
+STORE_TTL_MS = 86_400_000
 
 
 class _OnFirstUse:
@@ -205,9 +210,35 @@ class Base:
                 if value is not None:
                     check(getattr(lib, f"options_set_{name}")(options, value))
             check(lib.options_set_scope(options, self._scope, len(self._scope)))
-            return Core(self._url, options)
+            return Core(self._url, options, LongWaits(self._durable, self._default_ttl_ms(), self._limit_option()))
         finally:
             lib.options_free(options)
+
+    def _default_ttl_ms(self) -> int:
+        ttl_ms = self._settings["completed_ttl_ms"]
+        return (STORE_TTL_MS if self._durable else 0) if ttl_ms is None else ttl_ms
+
+    def _has_heartbeat(self) -> bool:
+        heartbeat = self._settings["heartbeat"]
+        return self._durable if heartbeat is None else bool(heartbeat)
+
+    def _lead_limit(self, lease_ms: int) -> Optional[float]:
+        """Returns the seconds after which the table may replace a leader that has requested this lease, or None if a
+        running leader is never replaced.
+        """
+        if lease_ms == DEFAULT:
+            lease_ms = self._settings["lease_ms"] or (STORE_LEASE_MS if self._durable else FOREVER)
+        if self._has_heartbeat():
+            lease_ms = max(lease_ms, self._settings["max_lead_ms"] or FOREVER)
+        return None if lease_ms == FOREVER else lease_ms / 1000
+
+    def _limit_option(self) -> Optional[str]:
+        """Names the options that determine ``_lead_limit``. With ``at_most_once``, they let no caller take over."""
+        if self._holds:
+            return None
+        if not self._has_heartbeat():
+            return "lease"
+        return "max_lead" if self._durable or self._settings["lease_ms"] else "lease and max_lead"
 
     def _take(self) -> Grant:
         try:

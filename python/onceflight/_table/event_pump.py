@@ -36,14 +36,16 @@ class Pump:
         The outcome is in ``event.outcome`` of the returned grant, which also owns the lead or the response. After a
         wait, the returned grant is not the one that was passed in.
         """
-        with Wait(self._core, name, request.timeout_ms, asyncio.current_task()) as wait:
+        with Wait(self._core, name, request.timeout_ms, asyncio.current_task(), request.ttl_ms) as wait:
             tag = next(self._tags)
             grant.event.outcome = quick.begin_async(
                 self._core.pointer, byref(request), self._queue._pointer, tag, grant.lead_out, grant.response_out
             )
             if grant.event.outcome != PENDING:
+                wait.end(grant.event.outcome)
                 return grant
             delivered = await self._wait(tag, wait)
+            wait.end(delivered.event.outcome)
             grant.spare()
             return delivered
 

@@ -13,6 +13,7 @@ import inspect
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, ValuesView
 from contextlib import closing
+from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from .._common.checks import Duration
@@ -20,6 +21,7 @@ from .._common.loops import run_blocking
 from .._native import (
     BACK_OFF,
     DEFAULT,
+    E_TIMEOUT,
     LEAD,
     PENDING,
     Handle,
@@ -39,7 +41,7 @@ from ..outcome import Grant
 from .base import Base
 from .run import CALL, Begin, Raised, Reply, Settle, Steps, steps
 from .to_thread import to_thread
-from .waits import Wait
+from .waits import Follower, Wait
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -272,6 +274,8 @@ class _Batch(Handle):
         self.unstarted = ctypes.c_size_t()
         """The number of entries at the start of ``indices`` whose leads have not been passed to the function yet."""
         self.unsaved: tuple[Any, ...] | None = None
+        self._since = monotonic()
+        self._has_timed_out = False
         self.core = runs[0].step.grant.core
         requests = (Request * len(runs))(*(run.step.request for run in runs))
         self.code: int = quick.batch_new(self.core.pointer, requests, len(runs), self._adopt())
@@ -286,7 +290,19 @@ class _Batch(Handle):
         grant = run.grant = run.step.grant
         grant.event.outcome = quick.batch_outcome(self._pointer, index, grant.lead_out, grant.response_out)
         run.index = index if grant.event.outcome == LEAD else None
+        self._count_wait(run.step, grant.event.outcome)
         run.advance(grant)
+
+    def _count_wait(self, begin: Begin, code: int) -> None:
+        """Like ``Wait.end``. Only the first key that times out counts, because one hung call of the function may lead
+        thousands of keys, and each would be logged.
+        """
+        if code != E_TIMEOUT:
+            self.core.long_waits.remote_leads.note_outcome(begin.name)
+        elif begin.request.timeout_ms and not self._has_timed_out:
+            self._has_timed_out = True
+            follower = Follower(self.core, begin.name, self._since, begin.request.ttl_ms)
+            follower.give_up(self.core.leading.get(begin.name))
 
     def stage(self, runs: list[_Run]) -> None:
         """Stages the results of these runs, so that they are saved even if the caller is interrupted or cancelled."""
@@ -399,7 +415,7 @@ class _Runs:
         while code == PENDING and waits:
             index = batch.indices[0]
             begin = batch.runs[index].step
-            with Wait(batch.core, begin.name, begin.request.timeout_ms, self._task) as wait:
+            with Wait(batch.core, begin.name, begin.request.timeout_ms, self._task, begin.request.ttl_ms) as wait:
                 while (
                     code := await self._blocking(batch.next, MAIN_THREAD_POLL_MS if is_main else POLL_MS)
                 ) == PENDING:

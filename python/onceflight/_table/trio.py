@@ -26,6 +26,6 @@ async def begin_in_trio(table: Base, name: bytes, request: Request) -> Begun:
                 with trio.move_on_after(wait.check()):
                     await trio.lowlevel.wait_readable(queue.fd)
             code = grant.event.outcome
-        if code == LEAD:
+        if wait.end(code) == LEAD:
             grant.enter(name, (0, None, monotonic(), None, 0))
         return grant.outcome(check(code))

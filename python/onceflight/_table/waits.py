@@ -1,4 +1,4 @@
-"""The wait-for graph, which detects deadlocks and logs long waits.
+"""The waits for keys: a wait-for graph detects deadlocks, and a lead that has been followed for long is logged.
 
 Each lead records the thread or task that will settle it. Each wait registers here, and checks whether that leader is
 waiting, directly or indirectly, for a key that the waiter leads. The library has the same check, but sees only threads
@@ -10,98 +10,160 @@ A cycle therefore counts only if none of its keys has changed leaders since the 
 
 Only waits for keys are tracked. A leader may also wait for a thread or task that in turn needs the leader's key. That
 deadlock is logged as a long wait, but is not rejected.
+
+Followers check their lead while they wait and when they give up, so the log needs no thread. ``followed`` adds up their
+waits, and ``long_waits`` writes the message.
 """
 
 from __future__ import annotations
 
 import asyncio
-import dis
-import logging
 import threading
-import time
-from contextvars import ContextVar
-from functools import partial
-from types import CodeType, TracebackType
-from typing import Any, Dict, Hashable, Optional, Tuple, Type
+from time import monotonic
+from types import TracebackType
+from typing import Any, Dict, Hashable, Optional, Type
 
 from .. import _native
 from .._common import fork
-from .._native import Core
-from .._values.names import printable
-from ..errors import WouldDeadlock
+from .._common.streams import TIMED_OUT, Reader
+from .._native import DEFAULT, E_TIMEOUT, Core
+from ..errors import OnceflightError, WouldDeadlock
 from ..outcome import Leader
+from .followed import FollowedLead, followed_lead
+from .long_waits import describe_key, describe_leader
+from .one_at_a_time import PREFIX as LOCK_PREFIX
 
 CHECK_INTERVAL = 1.0  # Seconds until the second check. Each later interval equals the time waited so far.
-LOG_AFTER = 30.0  # Seconds after which a wait is logged.
-MAX_LOGGED = 1000  # The number of leads that are remembered as already logged.
+LOG_AFTER = 30.0  # Seconds for which a lead is followed before it is logged.
 MAX_CYCLE_LEN = 64  # Without this limit, a long chain of waits would take quadratic time.
-
-logger = logging.getLogger("onceflight")
-
-started_by: ContextVar[Tuple[Tuple[bytes, float], ...]] = ContextVar("onceflight_started_by", default=())
-"""The key and start time of each ``aio.run`` whose work has spawned this task. Such a task may legitimately wait for
-that key, as a background refresh does. Its wait is therefore not rejected, and this variable only adds an explanation
-to the log message about a long wait.
-"""
 
 _waits: Dict[Hashable, Wait] = {}  # The key is the task, or else the thread.
 _lock = threading.RLock()  # This lock guards ``_waits``. It is reentrant because a finalizer may wait too.
 
 
-class Wait:
-    """Registers a thread or task as waiting for a key, for the duration of a ``with`` block."""
+class Follower:
+    """One caller's wait for a lead, which counts towards the time for which that lead has been followed."""
 
-    __slots__ = ("core", "name", "is_probe", "is_endless", "task", "thread", "since", "leader", "outer", "pause")
+    __slots__ = ("core", "name", "since", "_ttl_ms", "_remote_lead")
 
-    def __init__(self, core: Core, name: bytes, timeout_ms: int, task: Optional[asyncio.Task[Any]] = None) -> None:
+    def __init__(self, core: Core, name: bytes, since: float, ttl_ms: int = DEFAULT) -> None:
         self.core = core
         self.name = name
+        self.since = since
+        self._ttl_ms = ttl_ms
+        self._remote_lead: Optional[FollowedLead] = None
+
+    @property
+    def _is_lock(self) -> bool:
+        """Callers give up on a held lock as a matter of course, so only a single long wait for a lock is logged."""
+        return self.name.startswith(LOCK_PREFIX)
+
+    def log_if_long(self, leader: Optional[Leader], is_leaving: bool = False) -> float:
+        """Logs the lead if this caller, or all callers together, have waited long. Returns the seconds until the next
+        check. ``leader`` is None if this process does not lead the key.
+        """
+        now = monotonic()
+        lead = self._find_remote_lead() if leader is None else followed_lead(leader)
+        waited = followed = now - max(self.since, lead.last_item_at)
+        if not self._is_lock:
+            start = self.since if leader is None else max(self.since, leader[2])
+            followed = max(waited, now - lead.add_wait(start))
+        is_long = followed >= LOG_AFTER
+        pause = LOG_AFTER if is_long else min(max(CHECK_INTERVAL, waited), LOG_AFTER - followed)
+        lead.followed_until = max(lead.followed_until, now if is_leaving else now + pause)
+        if is_long:
+            subject = "a caller has" if waited >= LOG_AFTER else "callers have"
+            self.core.long_waits.log(self.name, leader, lead, f"{subject} waited {int(followed)} s", self._is_lock)
+        return pause
+
+    def give_up(self, leader: Optional[Leader]) -> None:
+        """Counts a wait that has timed out, or was cancelled or interrupted."""
+        if not self._is_lock:
+            self.log_if_long(leader, is_leaving=True)
+
+    def _find_remote_lead(self) -> FollowedLead:
+        if self._remote_lead is None and self._is_lock:
+            self._remote_lead = FollowedLead()
+        elif self._remote_lead is None:
+            long_waits = self.core.long_waits
+            ttl_ms = long_waits.ttl_ms if self._ttl_ms == DEFAULT else self._ttl_ms
+            self._remote_lead = long_waits.remote_leads.get(self.name, self.since, ttl_ms / 1000)
+        return self._remote_lead
+
+
+class Wait(Follower):
+    """Registers a thread or task as waiting for a key, for the duration of a ``with`` block.
+
+    The block begins before it is known whether the caller has to wait at all. The caller therefore counts as a follower
+    only from its first ``check``, or when it gives up.
+    """
+
+    __slots__ = ("is_probe", "is_endless", "task", "thread", "leader", "outer", "pause")
+
+    def __init__(
+        self, core: Core, name: bytes, timeout_ms: int, task: Optional[asyncio.Task[Any]] = None, ttl_ms: int = DEFAULT
+    ) -> None:
+        super().__init__(core, name, monotonic(), ttl_ms)
         self.is_probe = timeout_ms == 0  # A probe does not wait.
         self.is_endless = timeout_ms == _native.FOREVER
         self.task = task
         self.thread = threading.get_ident()
-        self.since = time.monotonic()
         self.leader: Optional[Leader] = None  # This is the leader at the last check.
         # The enclosing wait, if a signal handler has started this wait during another one.
         self.outer: Optional[Wait] = None
+        self.pause = min(CHECK_INTERVAL, LOG_AFTER)
 
     def __enter__(self) -> Wait:
         with _lock:
             self.outer = _waits.get(self.task or self.thread)
             _waits[self.task or self.thread] = self
         try:
-            self.pause = self.check()
+            self._check_leader()
         except BaseException:
-            self.__exit__(None, None, None)
+            self._unregister()
             raise
         return self
 
     def __exit__(
         self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
+        self._unregister()
+        if error is not None:  # A cancellation or an interrupt counts as a timeout.
+            self.end(error.code if isinstance(error, OnceflightError) else E_TIMEOUT)
+
+    def _unregister(self) -> None:
         with _lock:
             if self.outer is None:
                 _waits.pop(self.task or self.thread, None)
             else:
                 _waits[self.task or self.thread] = self.outer
 
+    def end(self, code: int) -> int:
+        """Records the outcome of the native ``begin``, and returns it."""
+        if code != E_TIMEOUT:
+            self.core.long_waits.remote_leads.note_outcome(self.name)
+        elif not self.is_probe:
+            self.give_up(self.core.leading.get(self.name))
+        return code
+
     def check(self) -> float:
         """Raises ``WouldDeadlock`` if the wait cannot end. Returns the seconds until the next check."""
-        leader = self.core.leading.get(self.name)
+        return self.pause if self.is_probe else self.log_if_long(self._check_leader())
+
+    def _check_leader(self) -> Optional[Leader]:
+        """Returns the key's leader in this process, or raises ``WouldDeadlock``."""
+        leader: Optional[Leader] = self.core.leading.get(self.name)
         # A check is needed only when the leader changes: a cycle is detected by whichever of its waits is the last to
         # see its leader.
         if leader is not None and leader is not self.leader and not self.is_probe:
+            followed_lead(leader)  # From now on, a stream records the times of its items.
             with _lock:
                 self.leader = leader
                 if self._is_deadlocked(leader):
                     self.is_endless = False  # This keeps the other waits from reporting the same cycle.
                     text = _native.describe(WouldDeadlock.code)
-                    raise WouldDeadlock(f"{text}: {_describe_key(self.name)} is led {_describe_leader(leader)}")
-        waited = time.monotonic() - self.since
-        if waited >= LOG_AFTER:
-            self._log(leader, waited)
-            return LOG_AFTER
-        return min(max(CHECK_INTERVAL, waited), LOG_AFTER - waited)
+                    raise WouldDeadlock(f"{text}: {describe_key(self.name)} is led {describe_leader(leader)}")
+        return leader
 
     def _is_deadlocked(self, leader: Leader) -> bool:
         for _ in range(MAX_CYCLE_LEN):
@@ -118,49 +180,29 @@ class Wait:
             leader = following
         return False
 
-    def _log(self, leader: Optional[Leader], waited: float) -> None:
-        """Logs once per lead, or once per wait if the leader is unknown."""
-        lead = self.name, self.since if leader is None else leader[2]
-        is_spawned_by_leader = lead in started_by.get()
-        logged = self.core.told
-        if (lead, is_spawned_by_leader) in logged:
-            return
-        if len(logged) >= MAX_LOGGED:
-            logged.clear()
-        logged.add((lead, is_spawned_by_leader))
-        if leader is not None:
-            detail = f"is led {_describe_leader(leader)}"
-            # This happens in a notebook when a cell begins a key, fails, and is run again.
-            if not leader[0] and getattr(leader[3], "co_name", None) == "<module>":
-                detail += ". A variable may still have that lead: abandon it, or begin by `with table.begin(...)`"
-        else:
-            detail = (
-                "another process leads" if self.core.durable else "a caller was about to lead when it was interrupted"
-            )
-        if is_spawned_by_leader:
-            detail += ". That work has started this caller: if it awaits the caller, neither can end"
-        logger.warning("a caller has waited %d s for %s, which %s", waited, _describe_key(self.name), detail)
 
+async def wait_for_item(reader: Reader, timeout: float, is_async: bool) -> Any:
+    """Returns the next item of another caller's stream like ``Reader.next``, and counts the wait for it.
 
-def _describe_key(name: bytes) -> str:
-    return f"the key {printable(name)!r}"
-
-
-def _describe_leader(leader: Leader) -> str:
-    """Describes the leader: its thread or task, its start time and its source line."""
-    thread, task, since, source, offset = leader[:5]
-    parts = []
-    if task is not None:
-        parts.append(f"by the task {task.get_name()!r}")
-    elif thread:
-        names = [each.name for each in threading.enumerate() if each.ident == thread]
-        parts.append(f"by the thread {names[0] if names else thread!r}")
-    parts.append(time.strftime("since %H:%M:%S", time.localtime(time.time() - time.monotonic() + since)))
-    code = getattr(source.func if isinstance(source, partial) else source, "__code__", source)
-    if isinstance(code, CodeType):
-        lines = [line for start, line in dis.findlinestarts(code) if start <= offset and line is not None]
-        parts.append(f"from {code.co_filename}:{lines[-1] if lines else code.co_firstlineno}")
-    return ", ".join(parts)
+    ``timeout`` may be infinite. The wait is not counted if the item arrives within ``CHECK_INTERVAL``.
+    """
+    since = monotonic()
+    remaining = timeout
+    pause = min(CHECK_INTERVAL, LOG_AFTER)
+    while True:
+        seconds = min(remaining, pause)
+        try:
+            item = await reader.next_async(seconds) if is_async else reader.next(seconds)
+        except BaseException:
+            if not reader.stream.has_ended and reader.would_wait:
+                reader.stream.count_wait(since, True)
+            raise
+        if item is not TIMED_OUT or not timeout:
+            return item
+        remaining -= seconds
+        pause = reader.stream.count_wait(since, remaining <= 0)
+        if remaining <= 0:
+            return TIMED_OUT
 
 
 def _after_fork() -> None:

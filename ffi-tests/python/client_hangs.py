@@ -1,0 +1,116 @@
+"""Tests the HTTP clients with one hung request, and with overlapping callers that give up early."""
+
+import queue
+import unittest
+
+from client_cases import PATIENCE, AsyncHttpx, Case, Httpx, Requests
+from test_hangs import BRIEF, Clock, Hangs
+
+from onceflight.client import wish
+
+from support import Thread, until
+
+
+class Cases(Hangs, Case):
+    def send(self, client, method, timeout, **options):
+        with wish(**options):
+            return client.send(method, self.server.url, timeout=timeout).content
+
+    def hang_request(self, client, method, timeout=PATIENCE, **options):
+        thread = Thread(self.send, client, method, timeout, **options)
+        self.addCleanup(thread.join, PATIENCE)
+        self.addCleanup(self.server.respond)
+        self.server.wait_for(1)
+
+    def test_hung_read_is_logged(self):
+        client = self.client()
+        self.hang_request(client, "GET")
+        self.assert_logged_once(lambda: self.send(client, "GET", BRIEF), "set within", [client.timeout_errors])
+        self.assertEqual(len(self.server.received), 1)
+
+    def test_hung_post_is_logged_and_not_sent_again(self):
+        client = self.client()
+        self.hang_request(client, "POST")
+        self.assert_logged_once(lambda: self.send(client, "POST", BRIEF), r"reads=True\):`", [client.timeout_errors])
+        self.assertEqual(len(self.server.received), 1)
+
+    def test_hung_post_with_at_most_once_is_logged_without_advice(self):
+        client = self.client(at_most_once=True)
+        self.hang_request(client, "POST")
+        self.assert_logged_once(lambda: self.send(client, "POST", BRIEF), r"\.py:\d+", [client.timeout_errors])
+        self.assertEqual(len(self.server.received), 1)
+
+    def assert_sent_again(self, client, method, timeout, **options):
+        """A follower waits throughout, which would keep the request of an ordinary POST open."""
+        self.hang_request(client, method, timeout, **options)
+        follower = Thread(self.send, client, method, PATIENCE, **{**options, "within": PATIENCE})
+        self.server.wait_for(2)
+        for _ in range(2):
+            self.server.respond(200, b"page")
+        self.assertEqual(follower.result(), b"page")
+
+    def test_hung_read_is_sent_again_after_its_timeout(self):
+        self.assert_sent_again(self.client(), "GET", 0.5)
+
+    def test_hung_read_is_sent_again_after_within(self):
+        self.assert_sent_again(self.client(), "GET", None, within=0.5)
+
+    def test_hung_post_that_only_reads_is_sent_again(self):
+        self.assert_sent_again(self.client(), "POST", 0.5, reads=True)
+
+    def start_body(self, client, **headers):
+        """Starts a POST whose body arrives chunk by chunk. Returns a function that sends the next chunk."""
+        chunks = queue.Queue()
+        self.server.respond(200, chunks, **headers)
+        self.hang_request(client, "POST")
+        self.addCleanup(chunks.put, b"")
+        (shared,) = self.coalesce_of(client)._shared.values()
+
+        def send_chunk():
+            until(lambda: shared.last_received_at)
+            shared.last_received_at = None
+            chunks.put(b"data: tea\n\n")
+            until(lambda: shared.last_received_at)
+
+        return send_chunk
+
+    def test_hung_event_stream_is_logged(self):
+        client = self.client()
+        self.start_body(client, content_type="text/event-stream")()
+        self.assert_logged_once(lambda: self.send(client, "POST", BRIEF), r"\.py:\d+", [client.errors])
+        self.assertEqual(len(self.server.received), 1)
+
+    def assert_counts_from_last_chunk(self, **headers):
+        client, clock = self.client(), Clock(self)
+        send_chunk = self.start_body(client, **headers)
+        for _ in range(3):
+            send_chunk()
+            for seconds in (29, 0):
+                self.assertRaises(client.errors, self.send, client, "POST", BRIEF)
+                clock.now += seconds
+        self.assertEqual(self.logged, [])
+        clock.now += 2
+        self.assertRaises(client.errors, self.send, client, "POST", BRIEF)
+        self.assertEqual(len(self.logged), 1)
+
+    def test_event_stream_counts_from_its_last_chunk(self):
+        self.assert_counts_from_last_chunk(content_type="text/event-stream")
+
+    def test_long_response_counts_from_its_last_chunk(self):
+        self.assert_counts_from_last_chunk()
+
+
+class OverHttpx(Cases, unittest.TestCase):
+    kind = Httpx
+
+
+class OverAsyncHttpx(Cases, unittest.TestCase):
+    kind = AsyncHttpx
+
+
+class OverRequests(Cases, unittest.TestCase):
+    kind = Requests
+
+
+if __name__ == "__main__":
+    unittest.main()

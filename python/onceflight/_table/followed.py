@@ -1,0 +1,97 @@
+"""Measures how long a lead has been followed, across all of its followers.
+
+The time belongs to the lead, because callers that give up early would otherwise never reach any threshold. It starts
+with the first follower, and starts again after each item of a stream.
+
+A lead of this process has its ``FollowedLead`` at the end of its ``Leader`` list, where the first follower appends it.
+A lead without followers therefore costs nothing. A lead of another process cannot be identified without a store call,
+so ``RemoteLeads`` infers from this process's waits whether a key still has the same one.
+"""
+
+from __future__ import annotations
+
+import threading
+from time import monotonic
+from typing import cast
+
+from ..outcome import Leader
+
+FOLLOWED = 6
+"""The index of the ``FollowedLead`` in a ``Leader``."""
+
+MAX_REMOTE_LEADS = 1000
+MIN_GAP = 1.0
+MAX_GAP = 300.0
+"""These two limit the seconds without a follower after which a remote lead still counts as the same one."""
+
+
+class FollowedLead:
+    __slots__ = ("_logged", "advice", "followed_until", "last_item_at", "since")
+
+    def __init__(self) -> None:
+        self.since: float | None = None
+        """The start of the first wait after the last item, by ``time.monotonic``."""
+        self.last_item_at = 0.0
+        self.followed_until = 0.0
+        """The time at which the last follower left, or will next check its wait."""
+        self._logged: dict[bool, object] = {}
+        self.advice: str | None = None
+        """Replaces the table's advice in the log message."""
+
+    def add_wait(self, start: float) -> float:
+        """Counts a wait that began at ``start``, and returns the time since which the lead has been followed."""
+        since = self.since
+        self.since = since = max(start if since is None else min(since, start), self.last_item_at)
+        return since
+
+    def note_item(self) -> None:
+        self.last_item_at = monotonic()
+        self.since = None
+
+    def claim_log(self, is_spawned_by_leader: bool) -> bool:
+        """Returns True for exactly one caller. Followers that the work itself has started get a separate message."""
+        token = object()
+        return self._logged.setdefault(is_spawned_by_leader, token) is token
+
+
+def followed_lead(leader: Leader) -> FollowedLead:
+    if len(leader) == FOLLOWED:
+        leader.append(FollowedLead())  # If two threads append, both use the first entry.
+    return cast(FollowedLead, leader[FOLLOWED])
+
+
+def note_item(leader: Leader | None) -> None:
+    """Records that the leader's stream has produced an item. The clock is read only if the lead has been followed."""
+    if leader is not None and len(leader) > FOLLOWED:
+        leader[FOLLOWED].note_item()
+
+
+class RemoteLeads:
+    """The leads of other processes for which callers of one table have waited without getting an outcome."""
+
+    def __init__(self) -> None:
+        self._leads: dict[bytes, FollowedLead] = {}  # The least recently followed lead comes first.
+        self._lock = threading.RLock()  # It is reentrant because a finalizer may wait too.
+
+    def get(self, name: bytes, start: float, ttl: float) -> FollowedLead:
+        """Returns the lead that a wait from ``start`` follows.
+
+        If the previous lead had completed less than ``ttl`` seconds ago, the caller would have got its result. After a
+        longer gap between two waits, the key may have another lead, such as the next run of a periodic job.
+        """
+        max_gap = min(max(ttl, MIN_GAP), MAX_GAP)
+        with self._lock:
+            lead = self._leads.pop(name, None)
+            if lead is None or start - lead.followed_until > max_gap:
+                lead = FollowedLead()
+                lead.followed_until = start
+            self._leads[name] = lead
+            if len(self._leads) > MAX_REMOTE_LEADS:
+                self._leads.pop(next(iter(self._leads)), None)
+            return lead
+
+    def note_outcome(self, name: bytes) -> None:
+        """Records that a caller has got an outcome, so that the next wait follows a new lead."""
+        if name in self._leads:
+            with self._lock:
+                self._leads.pop(name, None)
