@@ -13,7 +13,8 @@ from test_stale import LONG, InMemory, Query, wait_for_refreshes
 
 from onceflight import Cancelled, Table, dedupe
 from onceflight._common import loops
-from onceflight._table import background
+from onceflight._table import background, refresh_slots
+from onceflight._table.refresh_slots import Slots
 
 from stores import Sqlite, on_every_store
 from support import Thread, until, until_waiting
@@ -102,7 +103,7 @@ class Cases:
         table, keys, query = self.table(), [self.key() for _ in range(5)], Query()
         for key in keys:
             table.run(key, lambda: "old", **ALWAYS_STALE)
-        with mock.patch.object(background, "_slots", threading.Semaphore(2)):
+        with mock.patch.object(background, "_slots", Slots(2)):
             for batch in (keys, keys[2:]):
                 self.assertEqual({table.run(key, query, **ALWAYS_STALE) for key in batch}, {"old"})
                 self.assertEqual([thread.name for thread in threading.enumerate()].count("onceflight-renew"), 2)
@@ -122,9 +123,86 @@ class Cases:
             gate.set()
             await asyncio.gather(*loops.tasks)
 
-        with mock.patch.object(background, "_slots", threading.Semaphore(2)):
+        with mock.patch.object(background, "_slots", Slots(2)):
             asyncio.run(main())
-            self.assertTrue(background._slots.acquire(blocking=False))
+            self.assertTrue(background._slots.has_room())
+
+    def clock(self):
+        """Replaces the clock of the slots with one that stands still, at ``now``."""
+        clock = mock.Mock(now=0)
+        patch = mock.patch.object(refresh_slots, "monotonic", lambda: clock.now)
+        patch.start()
+        self.addCleanup(patch.stop)
+        return clock
+
+    def test_hung_tasks_stop_counting_after_their_lease(self):
+        table, clock = self.table(lease=10, max_lead=10), self.clock()
+
+        async def main():
+            gate = asyncio.Event()
+
+            async def start_refreshes():
+                for key in [self.key() for _ in range(3)]:
+                    await table.aio.run(key, lambda: "old", **ALWAYS_STALE)
+                    self.assertEqual(await table.aio.run(key, gate.wait, **ALWAYS_STALE), "old")
+                return len(loops.tasks)
+
+            for clock.now, running in ((0, 2), (9, 2), (10, 4), (20, 5), (29, 5)):
+                self.assertEqual(await start_refreshes(), running)
+            with self.assertLogs("onceflight") as log:
+                clock.now = 30
+                self.assertEqual(await start_refreshes(), 5)
+            self.assertIn("5 background refreshes are running, and none has finished for 30 s", log.output[0])
+            gate.set()
+            self.assertEqual(await asyncio.gather(*loops.tasks), [True] * 5)
+
+        with mock.patch.object(background, "_slots", Slots(2, 5)):
+            asyncio.run(main())
+
+    def test_tasks_whose_heartbeat_has_no_limit_keep_counting(self):
+        table, clock = self.table(lease=10, heartbeat=True), self.clock()
+
+        async def main():
+            gate = asyncio.Event()
+            for clock.now in (0, 20):
+                key = self.key()
+                for fn in (lambda: "old", gate.wait):
+                    await table.aio.run(key, fn, **ALWAYS_STALE)
+                self.assertEqual(len(loops.tasks), 1)
+            gate.set()
+            await asyncio.gather(*loops.tasks)
+
+        with mock.patch.object(background, "_slots", Slots(1)):
+            asyncio.run(main())
+
+    def test_stalled_refreshes_are_logged_once(self):
+        """Threads count even after their lease, and the time counts only while all slots are in use."""
+        table, clock, query = self.table(lease=20, max_lead=20), self.clock(), Query()
+
+        def refresh():
+            key = self.key()
+            for fn in (lambda: "old", query):
+                self.assertEqual(table.run(key, fn, **ALWAYS_STALE), "old")
+            return warning.call_count
+
+        with mock.patch.object(background, "_slots", Slots(2)):
+            with mock.patch.object(refresh_slots.logger, "warning") as warning:
+                for clock.now, warnings_so_far in ((0, 0), (100, 0), (129, 0), (130, 1), (1000, 1)):
+                    self.assertEqual(refresh(), warnings_so_far)
+            query.outcomes.put("new"), query.outcomes.put("new")
+            wait_for_refreshes()
+        self.assertEqual(query.calls, 2)
+
+    def test_finished_refresh_restarts_the_time_until_the_log(self):
+        clock, slots = self.clock(), Slots(2)
+        slots.acquire()
+        with mock.patch.object(refresh_slots.logger, "warning") as warning:
+            for _ in range(3):
+                slot = slots.acquire()
+                clock.now += 29
+                self.assertFalse(slots.has_room())
+                slots.release(slot)
+        warning.assert_not_called()
 
     def test_refresh_that_ended_with_its_loop_is_repeated_in_the_foreground(self):
         def close_without_cancelling(coroutine):
@@ -281,7 +359,7 @@ class Memory(InMemory, Cases, unittest.TestCase):
 
     def test_refresh_that_is_skipped_at_the_limit_is_not_a_failure(self):
         load = self.decorated(Query("old", "new", "newer"), **ALWAYS_STALE)
-        with mock.patch.object(background, "_slots", threading.Semaphore(0)):
+        with mock.patch.object(background, "_slots", Slots(0)):
             self.assertEqual({load() for _ in range(10)}, {"old"})
         self.assertEqual((self.table().stats().leads, load()), (1, "old"))
         wait_for_refreshes()

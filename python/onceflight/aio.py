@@ -92,7 +92,7 @@ class AsyncTable(AsyncMany):
         if type(step) is not Renew:
             return await pump.settle(cast(Settle, step))
         if step.refresh.is_background:
-            refresh_in_task(step, partial(self._renew, pump, step, fn))
+            refresh_in_task(step, partial(self._renew, pump, step, fn), self._table._lead_limit(step.lease_ms))
             return None
         try:
             return [await self._renew(pump, step, fn)]

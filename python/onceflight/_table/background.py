@@ -14,16 +14,16 @@ from .._common import fork, loops
 from .._native import NO_REFRESH, Request
 from .._values.names import printable
 from ..outcome import ASKED, STARTED, Grant
+from .refresh_slots import Slots
 
 if TYPE_CHECKING:
     from .run import Renew
 
-LIMIT = 64
-
 logger = logging.getLogger("onceflight")
 
-_slots = threading.Semaphore(LIMIT)
-_tasks: dict[asyncio.Task[Any], tuple[Renew, Coroutine[Any, Any, object]]] = {}
+_slots = Slots()
+_tasks: dict[asyncio.Task[Any], tuple[Renew, Coroutine[Any, Any, object], object]] = {}
+"""The step, the coroutine and the slot of each refresh task."""
 
 
 class DecoratedCall(Protocol):
@@ -80,9 +80,7 @@ def skip_refresh_if_full(request: Request) -> None:
     """Asks the library not to start a refresh if all slots are in use. The caller would otherwise get a lead and have
     to cancel it, and the library would count and log that as a failed refresh.
     """
-    if _slots.acquire(blocking=False):
-        _slots.release()
-    else:
+    if not _slots.has_room():
         request.flags |= NO_REFRESH
 
 
@@ -99,26 +97,28 @@ def refresh_on_thread(name: bytes, refresh: Callable[[], object], cancel: Callab
         except BaseException as error:
             log_failure(name, error)
         finally:
-            slots.release()
+            slots.release(slot)
 
-    if not slots.acquire(blocking=False):
+    if not slots.has_room() or (slot := slots.acquire()) is None:
         cancel()
         return
     try:
         threading.Thread(target=copy_context().run, args=[run], name="onceflight-renew", daemon=False).start()
     except RuntimeError as error:  # The process is out of threads. The next caller tries again.
-        slots.release()
+        slots.release(slot)
         cancel()
         log_failure(name, error)
 
 
-def refresh_in_task(step: Renew, refresh: Callable[[], Coroutine[Any, Any, object]]) -> None:
-    if not _slots.acquire(blocking=False):
+def refresh_in_task(step: Renew, refresh: Callable[[], Coroutine[Any, Any, object]], lease: float | None) -> None:
+    """``lease`` is the number of seconds after which another caller may take over from the refresh."""
+    slot = _slots.acquire(lease)
+    if slot is None:
         step.reply[0].let_go()
         return
     coroutine = refresh()
     task = loops.start_task(coroutine)
-    _tasks[task] = step, coroutine
+    _tasks[task] = step, coroutine, slot
     task.add_done_callback(_finish)
 
 
@@ -134,8 +134,8 @@ def _finish(task: asyncio.Task[Any]) -> None:
     entry = _tasks.pop(task, None)
     if entry is None:
         return
-    step, coroutine = entry
-    _slots.release()
+    step, coroutine, slot = entry
+    _slots.release(slot)
     if task.done() and not task.cancelled():
         if (error := task.exception()) is not None:
             log_failure(step.name, error)
@@ -158,7 +158,7 @@ def log_failure(name: bytes, reason: object) -> None:
 
 def _after_fork() -> None:
     global _slots
-    _slots = threading.Semaphore(LIMIT)
+    _slots = Slots()
     _tasks.clear()
 
 

@@ -146,6 +146,7 @@ class Renew(NamedTuple):
     steps: Callable[[Optional["asyncio.Task[Any]"]], "Steps"]
     reply: "Reply"
     refresh: Refresh
+    lease_ms: int
 
 
 class _Call:
@@ -340,7 +341,7 @@ def steps(
                 renewal = partial(
                     steps, table, name, fn, request, serializer, copies, refresh_reply, renews=True, refresh=refresh
                 )
-                yield Renew(name, renewal, refresh_reply, refresh)
+                yield Renew(name, renewal, refresh_reply, refresh, request.lease_ms)
                 reply[0] = (reply[0] or stale)[0]
                 return
 
