@@ -6,6 +6,7 @@ import gc
 import threading
 import unittest
 import weakref
+from datetime import datetime
 
 from test_refresh import ALWAYS_STALE
 from test_stale import LONG, InMemory, Query, wait_for_refreshes
@@ -31,6 +32,18 @@ class Client:
 class Tenant:
     name: str
     log: list = dataclasses.field(default_factory=list, compare=False)
+
+
+@dataclasses.dataclass
+class Account:
+    name: str
+    token: object = dataclasses.field(compare=False)
+
+
+@dataclasses.dataclass(frozen=True)
+class FrozenAccount:
+    name: str
+    token: object = dataclasses.field(compare=False)
 
 
 class Chat:
@@ -120,6 +133,30 @@ class Cases:
         self.assertEqual([load(Client("a")), load(Client("a"))], [1, 2])
         self.assertEqual(set(threads), {threading.get_ident()})
 
+    def test_caller_sees_what_a_refresh_writes_to_a_field_that_the_key_ignores(self):
+        def rotate(*, accounts):
+            accounts["assigned"].token += 1
+
+        def append(accounts):
+            accounts[0].token.append("used")
+
+        account, frozen = Account("ada", 0), FrozenAccount("ada", [])
+        rotate, append = self.decorate(rotate), self.decorate(append)
+        for _ in range(3):
+            rotate(accounts={"assigned": account})
+            append([frozen])
+            wait_for_refreshes()
+        self.assertEqual(account.token, 3)
+        self.assertEqual(frozen.token, ["used"] * 3)
+
+    def test_immutable_field_that_the_key_ignores_allows_a_background_refresh(self):
+        threads = []
+        load = self.decorate(lambda account: threads.append(threading.current_thread().name))
+        for token in ("first", "second", datetime(2026, 1, 1)):
+            load(FrozenAccount("ada", token))
+            wait_for_refreshes()
+        self.assertEqual(threads[1:], ["onceflight-renew"] * 2)
+
     def test_refresh_of_a_function_that_changes_its_own_argument_is_cached(self):
         for options in ({}, {"key": tuple, "background": False}):
             query = Query("old", "new", "newer")
@@ -146,7 +183,10 @@ class Memory(InMemory, Cases, unittest.TestCase):
     def test_instance_and_sentinel_are_not_copied(self):
         seen = []
 
+        @dataclasses.dataclass
         class Shop:
+            visits: int = dataclasses.field(default=0, compare=False)
+
             @dedupe(self.table(), **ALWAYS_STALE)
             def price(self, items, discount=MISSING):
                 seen.append((self, items, discount, threading.current_thread().name))

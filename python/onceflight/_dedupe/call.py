@@ -9,11 +9,14 @@ foreground from then on.
 
 from __future__ import annotations
 
+import dataclasses
 import weakref
 from contextlib import suppress
 from copy import deepcopy
+from datetime import date
 from functools import partial
 from typing import TYPE_CHECKING, Any, Callable
+from uuid import UUID
 
 from .._table.background import current_call
 from .._values.names import to_name
@@ -81,8 +84,12 @@ class Call(partial):  # type: ignore[type-arg]
     def _copy_deeply(self, arguments: ArgumentKey) -> bool:
         """Replaces the arguments with deep copies, and returns whether it did."""
         uncopied = {id(value): value for value in arguments.compared_by_identity(self._args, self._kwargs)}
+        memo = dict(uncopied)
         try:
-            args, kwargs = deepcopy((self._args, self._kwargs), uncopied)
+            args, kwargs = deepcopy((self._args, self._kwargs), memo)
+            # The caller would never see what the refresh writes to such a field of a copy, such as a new token.
+            if any(_has_writable_ignored_field(memo[address]) for address in memo.keys() - uncopied.keys()):
+                return False
             # A class can define `__deepcopy__` so that its copy is a different value.
             if self._names.of(args, kwargs) != self._name:
                 return False
@@ -112,3 +119,14 @@ class Call(partial):  # type: ignore[type-arg]
         fingerprint = self._names.fingerprint
         payload = None if fingerprint is None else fingerprint(*self._args, **self._kwargs)
         return None if payload is None else to_name(payload)
+
+
+def _has_writable_ignored_field(value: Any) -> bool:
+    """Returns whether this is a dataclass with a ``compare=False`` field that can be assigned or changed in place."""
+    if not dataclasses.is_dataclass(type(value)):
+        return False
+    ignored = [getattr(value, field.name) for field in dataclasses.fields(value) if not field.compare]
+    if not value.__dataclass_params__.frozen:
+        return bool(ignored)
+    # `deepcopy` returns an immutable value itself, except for dates and UUIDs.
+    return any(not isinstance(item, (date, UUID)) and deepcopy(item) is not item for item in ignored)
