@@ -10,6 +10,7 @@ any module in the worker, so it is looked up in cloudpickle's registry and named
 from __future__ import annotations
 
 import sys
+from functools import lru_cache
 from pathlib import Path
 from types import FunctionType
 from typing import Any
@@ -32,7 +33,7 @@ def stored_name(kind: type) -> str:
     if module in ("__main__", "__mp_main__"):
         module = MAIN + (main_script() if _attribute("__main__", kind.__qualname__) is kind else _origin(kind))
     name = f"{module}:{kind.__qualname__}"
-    if look_up(name) is not kind and _imported(name) is not kind:
+    if _imported(name) is not kind and look_up(name) is not kind:
         raise TypeError(f"{name} couldn't be found by its name when it is read")
     return name
 
@@ -64,7 +65,13 @@ def main_script() -> str:
     """The name under which other programs import the main module. It is empty in an interactive session."""
     main: Any = sys.modules["__main__"]
     spec, file = getattr(main, "__spec__", None), getattr(main, "__file__", None)
-    return str(spec.name) if spec is not None else Path(file or "").stem
+    return str(spec.name) if spec is not None else _stem(file or "")
+
+
+@lru_cache(maxsize=1)
+def _stem(file: str) -> str:
+    """Parsing the path would take a third of a cache hit whose argument is a script's class."""
+    return Path(file).stem
 
 
 def _imported(name: str) -> Any:
@@ -73,7 +80,10 @@ def _imported(name: str) -> Any:
     if module.startswith(MAIN):
         script = module[len(MAIN) :]
         modules = ["__main__", script] if script == main_script() else [script, "__main__"]
-    return next((found for each in modules if (found := _attribute(each, qualname)) is not None), None)
+    for each in modules:
+        if (found := _attribute(each, qualname)) is not None:
+            return found
+    return None
 
 
 def _attribute(module: str, qualname: str) -> Any:
