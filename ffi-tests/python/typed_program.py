@@ -123,6 +123,29 @@ def methods(stock: Stock) -> None:
     stock.level.forget("north")  # type: ignore
 
 
+def log_in() -> dict[str, int]:
+    return {"expires_in": 60}
+
+
+async def log_in_async() -> dict[str, int]:
+    return log_in()
+
+
+def lifetime(token: dict[str, int]) -> timedelta:
+    return timedelta(seconds=token["expires_in"])
+
+
+async def ttl_functions() -> None:
+    assert_type(dedupe(table, ttl=lambda token: token["expires_in"])(log_in)(), dict[str, int])
+    assert_type(await dedupe(table, ttl=lifetime)(log_in_async)(), dict[str, int])
+    assert_type(table.run("token", log_in, ttl=lambda token: token["expires_in"] - 0.5), dict[str, int])
+    assert_type(table.run("token", lambda: log_in(), ttl=lambda token: token["expires_in"]), dict[str, int])
+    assert_type(table.run("token", log_in, ttl=lifetime), dict[str, int])
+    assert_type(await table.aio.run("token", log_in_async, ttl=lambda token: token["expires_in"]), dict[str, int])
+    table.run("token", log_in, ttl=repr)  # type: ignore
+    dedupe(table, ttl=repr)  # type: ignore
+
+
 def by_id(ids: list[int]) -> dict[int, str]:
     return {}
 

@@ -6,7 +6,7 @@ import asyncio
 from functools import partial
 from sys import _getframe
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Awaitable, Callable, List, Optional, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Awaitable, Callable, List, Optional, TypeVar, Union, cast
 
 from . import _native, typed_json
 from ._common import fork as _fork
@@ -19,8 +19,10 @@ from ._native import LEAD, check
 from ._objects import Outcome
 from ._table.one_at_a_time import AsyncLock
 from ._table.event_pump import Pump
-from ._table.run import CALL, Begin, Drop, Raised, Renew, Reply, Settle, Steps, steps
+from ._table.result_ttl import check_ttl_function
+from ._table.run import CALL, Begin, Raised, Renew, Reply, Settle, Steps, steps
 from ._table.stale import FRESH, takes_stale
+from ._table.stored import Drop
 from ._table.long_waits import started_by
 from .outcome import Begun
 
@@ -45,7 +47,7 @@ class AsyncTable(AsyncMany):
         fn: Callable[[], Awaitable[T]],
         *,
         timeout: Optional[Duration] = None,
-        ttl: Optional[Duration] = None,
+        ttl: Union[Duration, Callable[[T], Duration], None] = None,
         lease: Optional[Duration] = None,
         fingerprint: object = None,
         serializer: Optional[Serializer] = None,
@@ -65,7 +67,8 @@ class AsyncTable(AsyncMany):
         check_async_function(fn)
         table, pump = self._table, await self._pump()
         name = table._name(key)
-        request = table._make_request(name, timeout, ttl, lease, fingerprint)
+        ttl_of = check_ttl_function(ttl, table._holds) if callable(ttl) else None
+        request = table._make_request(name, timeout, 0 if callable(ttl) else ttl, lease, fingerprint)
         if stale_for is not None or renew_before is not None or valid is not None or table._staleness is not FRESH:
             table._ask_to_renew(request, ttl, stale_for, renew_before, valid)
             if takes_stale(request):
@@ -73,7 +76,8 @@ class AsyncTable(AsyncMany):
                 if background:
                     skip_refresh_if_full(request)
         reply: Reply = [None]
-        todo = steps(table, name, fn, request, serializer, copy, reply, asyncio.current_task(), valid, False, background)
+        task = asyncio.current_task()
+        todo = steps(table, name, fn, request, serializer, copy, reply, task, valid, background=background, ttl_of=ttl_of)
         return await self._follow(pump, name, todo, fn, reply)
 
     def one_at_a_time(self, key: object, *, timeout: Optional[Duration] = None) -> AsyncLock:

@@ -24,6 +24,7 @@ from ._native import to_ms
 from ._objects import MISSING
 from ._dedupe.module_check import check_module
 from ._dedupe.owners import Owners, check_receiver, key_ignores_instance
+from ._table.result_ttl import check_ttl_function
 from ._table.run import call
 from ._dedupe.scope import scope_of, version_of
 from .table import Table
@@ -39,7 +40,7 @@ def dedupe(
     key: Optional[Callable[..., object]] = None,
     scope: Optional[str] = None,
     timeout: Optional[Duration] = None,
-    ttl: Optional[Duration] = None,
+    ttl: Union[Duration, Callable[[Any], Duration], None] = None,
     lease: Optional[Duration] = None,
     fingerprint: Optional[Callable[..., object]] = None,
     version: Union[str, int, None] = None,
@@ -61,6 +62,9 @@ def dedupe(
     share. ``scope`` keeps functions that share a table apart; it is the function's module and
     qualified name unless given, and ``scope=""`` makes the table's key the key alone, as
     ``table.forget`` takes it. The other options are those of ``Table.run``.
+
+    ``ttl`` may be a function of the result, as in ``ttl=lambda token: token["expires_in"]``. It also applies to
+    refreshes and ``renew``. Generators and ``at_most_once`` reject it.
 
     The decorated function has two more, which take its arguments, a method's object included:
     ``load.forget(day)`` drops the result of that call, and ``load.renew(day)`` makes and returns a
@@ -93,7 +97,13 @@ def dedupe(
         raise TypeError("dedupe takes a table first: write @dedupe(table), such as @dedupe(Table(completed_ttl=60))")
     timeout = in_seconds(timeout)
 
+    if callable(ttl):
+        check_ttl_function(ttl, table._holds)
+    fixed_ttl = 0 if callable(ttl) else ttl
+
     def decorate(fn: Callable[..., Any]) -> Any:
+        if callable(ttl) and _flags(fn) & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
+            raise TypeError("a generator has no single result that a ttl function could get: pass a number as ttl")
         own = scope_of(fn, table._durable, table._scopes) if scope is None else scope
         check = partial(check_module, table, fn.__qualname__, own) if scope is None and table._durable else None
         if version is not None and version is not False:
@@ -108,14 +118,14 @@ def dedupe(
         ages = {"stale_for": stale_for, "renew_before": renew_before, "valid": valid}
         ages = {name: value for name, value in ages.items() if value is not None}
         if ages:
-            request = table._make_request(b"", timeout, ttl, lease, None)
+            request = table._make_request(b"", timeout, fixed_ttl, lease, None)
             table._ask_to_renew(request, ttl, stale_for, renew_before, valid)  # refuses them now
             options.update(ages)
 
         def terms(args: Any, kwargs: Any) -> Dict[str, Any]:
             return options if fingerprint is None else {**options, "fingerprint": fingerprint(*args, **kwargs)}
 
-        has_terms = copy or any(each is not None for each in (timeout, lease, fingerprint))
+        has_terms = copy or callable(ttl) or any(each is not None for each in (timeout, lease, fingerprint))
         has_terms = has_terms or bool(ages) or any(table._staleness)
         is_quick = not has_terms and not table._durable and type(table).run is Table.run
         is_plain = not (table._durable or copy or fingerprint or valid) and table._keeps(ttl)
@@ -128,7 +138,7 @@ def dedupe(
         elif _flags(fn) & inspect.CO_GENERATOR:
             decorated = _for_generators(table, fn, names, terms, background)
         else:
-            decorated = _for_threads(table, fn, names, terms, to_ms(ttl, table._ttl_ms) if is_quick else None, find)
+            decorated = _for_threads(table, fn, names, terms, to_ms(fixed_ttl, table._ttl_ms) if is_quick else None, find)
         decorated.cache_clear = cache_clear_of(table, fn, None if scope == "" else names.prefix)
         if scope is None and key is not None and key_ignores_instance(fn, key):
             names.owners = Owners(fn, decorated, table._durable)

@@ -11,7 +11,7 @@ from sys import _getframe
 from threading import get_ident
 from time import monotonic
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Callable, NamedTuple, Optional, Tuple, Type, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Callable, NamedTuple, Optional, Tuple, Type, TypeVar, Union, cast
 
 from . import _native, _travel, typed_json
 from ._common import checks as _checks
@@ -40,8 +40,10 @@ from ._objects import Outcome
 from ._table.one_at_a_time import Lock
 from ._operators import Operators, to_scope
 from ._request import make_request
-from ._table.run import CALL, Begin, Drop, Raised, Renew, Reply, Steps, call, steps
+from ._table.result_ttl import TtlFunction, check_ttl_function
+from ._table.run import CALL, Begin, Raised, Renew, Reply, Steps, call, steps
 from ._table.stale import FRESH, takes_stale, warn_of_constant_renewals, without_ttl
+from ._table.stored import Drop
 from ._table.waits import Wait
 from .aio import AsyncTable
 from .errors import InvalidArgument, Timeout
@@ -171,7 +173,7 @@ class Table(Cache, Many, Operators):
         fn: Callable[[], T],
         *,
         timeout: Optional[Duration] = None,
-        ttl: Optional[Duration] = None,
+        ttl: Union[Duration, Callable[[T], Duration], None] = None,
         lease: Optional[Duration] = None,
         fingerprint: object = None,
         serializer: Optional[Serializer] = None,
@@ -206,6 +208,10 @@ class Table(Cache, Many, Operators):
         must not use the request's connection or session. With ``background=False``, the caller that refreshes runs fn
         itself and waits for it, while all others get the old result.
 
+        ``ttl`` may be a function that gets fn's result and returns its TTL, such as a token's lifetime. Zero or less
+        caches nothing. If that function fails, the callers still get the result, which isn't cached, and the logger
+        ``onceflight`` says why. ``at_most_once`` rejects such a function.
+
         ``valid`` gets each result that was kept, such as a path. If it returns false, fn runs again, once for all
         callers that find it so.
         """
@@ -215,17 +221,18 @@ class Table(Cache, Many, Operators):
         name = key if type(key) is bytes and len(key) <= KEY_LEN else self._name(key)
         request: Optional[_native.Request] = None
         if stale_for is not None or renew_before is not None or valid is not None or self._staleness is not FRESH:
-            request = self._make_request(name, timeout, ttl, lease, fingerprint)
+            request = self._make_request(name, timeout, 0 if callable(ttl) else ttl, lease, fingerprint)
             self._ask_to_renew(request, ttl, stale_for, renew_before, valid)
             if background and takes_stale(request):
                 skip_refresh_if_full(request)
         elif timeout is not None or ttl is not None or lease is not None or fingerprint is not None or len(name) > KEY_LEN:
-            request = self._make_request(name, timeout, ttl, lease, fingerprint)
+            request = self._make_request(name, timeout, 0 if callable(ttl) else ttl, lease, fingerprint)
         elif not self._durable and not copy:
             made: T = call(self, name, fn, (), {}, self._ttl_ms)
             return made
         reply: Reply = [None]
-        todo = steps(self, name, fn, request, serializer, copy, reply, None, valid, False, background)
+        ttl_of = check_ttl_function(ttl, self._holds) if callable(ttl) else None
+        todo = steps(self, name, fn, request, serializer, copy, reply, valid=valid, background=background, ttl_of=ttl_of)
         return self._follow(todo, fn, reply)
 
     def one_at_a_time(self, key: object, *, timeout: Optional[Duration] = None) -> Lock:
@@ -252,7 +259,7 @@ class Table(Cache, Many, Operators):
         return cast(Table, self._locks)
 
     def _ask_to_renew(
-        self, request: _native.Request, ttl: Optional[Duration], stale_for: Optional[Duration], renew_before: Optional[Duration], valid: Any
+        self, request: _native.Request, ttl: Union[Duration, TtlFunction, None], stale_for: Optional[Duration], renew_before: Optional[Duration], valid: Any
     ) -> None:
         if valid is not None:
             _checks.function("valid", valid, "os.path.exists")
@@ -264,7 +271,7 @@ class Table(Cache, Many, Operators):
         # A call with ttl=0 may opt out of the table's own staleness.
         if any(staleness) and not self._keeps(ttl) and (ttl is None or staleness is not self._staleness):
             raise without_ttl()
-        if staleness.renew_before:
+        if staleness.renew_before and not callable(ttl):
             self._check_renew_before(staleness.renew_before, ttl)
         if any(staleness):
             request.flags |= _native.BACK_OFF
@@ -276,8 +283,8 @@ class Table(Cache, Many, Operators):
             self._has_warned_of_renewals = True
             warn_of_constant_renewals(renew_before_ms, ttl_ms)
 
-    def _keeps(self, ttl: Optional[Duration]) -> bool:
-        """Whether a result with that ttl is kept. None: with the table's."""
+    def _keeps(self, ttl: object) -> bool:
+        """Whether a result with that ttl may be kept. None: with the table's."""
         usual = self._settings["completed_ttl_ms"]
         return bool(ttl if ttl is not None else self._durable if usual is None else usual)
 

@@ -20,10 +20,11 @@ from ctypes import byref
 from typing import TYPE_CHECKING, Any, Callable
 
 from .._common.warn import warn
-from .._native import GUARD, Request, to_ms
+from .._native import DEFAULT, GUARD, Request, to_ms
 from .._objects import Outcome
 from .._records import FAILED, LOST, VALUE, described, write
 from .._table.native_cache import next_insert_id
+from .._table.result_ttl import result_ttl_ms
 from .._table.run import TOO_LARGE
 from .._table.stale import FRESH
 from .._table.to_thread import to_thread
@@ -50,6 +51,7 @@ class Renewal:
         self._table, self._name, self._fn, self._options = table, table._name(name), fn, options
         self._is_async = is_async
         self._staleness = table._staleness.changed(options.get("stale_for"), options.get("renew_before"), table._holds)
+        self._ttl_ms = DEFAULT if callable(options["ttl"]) else to_ms(options["ttl"], DEFAULT)
         self._guard: Lead | None = None
         self._has_run = False
         self._is_published = False
@@ -71,6 +73,9 @@ class Renewal:
                     self._is_published = True
                     return result
             value = await finished(self._fn) if self._is_async else self._fn()
+            if callable(self._options["ttl"]):
+                self._ttl_ms = result_ttl_ms(self._options["ttl"], self._name, value)
+                self._staleness = self._staleness.for_own_ttl(self._ttl_ms) if self._ttl_ms else self._staleness
             return await self._call(self._store if table._durable else self._insert, value)
         finally:
             await self._call(self._release_guard)
@@ -131,15 +136,19 @@ class Renewal:
                 self._guard.complete_for(0, receipt)
 
     def _request(self) -> Request:
-        timeout, ttl, lease, fingerprint = map(self._options.get, ("timeout", "ttl", "lease", "fingerprint"))
-        return self._staleness.put(self._table._make_request(self._name, timeout, ttl, lease, fingerprint))
+        timeout, lease, fingerprint = map(self._options.get, ("timeout", "lease", "fingerprint"))
+        request = self._table._make_request(self._name, timeout, None, lease, fingerprint)
+        request.ttl_ms = self._ttl_ms
+        return self._staleness.put(request)
 
     def _insert(self, value: Any) -> Any:
         """Caches the value in memory, unless the guard was revoked or later callers could not use the value."""
         table = self._table
-        ttl_ms = to_ms(self._options["ttl"], table._ttl_ms)
+        ttl_ms = table._ttl_ms if self._ttl_ms == DEFAULT else self._ttl_ms
         if not ttl_ms or table._settings["max_completed"] == 0:
-            table._invalidate(self._name)
+            # With a TTL function, a later renewal may have cached its result in the meantime, and that one stays.
+            if not callable(self._options["ttl"]) or table._objects.supersede_renewals(self._name, self):
+                table._invalidate(self._name)
         elif table._objects.can_keep(self._name, value):
             outcome = Outcome.of(next_insert_id(), value, self._options["copy"])
             if outcome.error is None:

@@ -38,8 +38,6 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
-import hashlib
-import logging
 from functools import partial
 from threading import get_ident
 from time import monotonic
@@ -52,7 +50,6 @@ from .._native import (
     DEFAULT,
     E_STALE,
     E_TIMEOUT,
-    FOREVER,
     LEAD,
     REPLAYED,
     LeadInfo,
@@ -68,14 +65,15 @@ from .._objects import Link, Objects, Outcome
 from .._records import CURE, FAILED, LOST, VALUE, Result, Unreadable, described, read, write
 from .._request import make_request
 from .._values.callee import is_time_limit
-from .._values.names import is_default_key
-from ..errors import CalleeFailed, NothingHappened, NotKept, OnceflightError, Stale, TooLarge, Unrecorded
+from ..errors import NothingHappened, NotKept, OnceflightError, Stale, TooLarge, Unrecorded
 from ..outcome import ASKED, NOTHING, STARTED, Grant, Response, describe, restore_leader
 from . import open_transaction
 from .background import Refresh, log_failure
 from .base import Base, is_child
 from .native_cache import LEAD_ID_LEN, RUN, object_id
-from .stale import FRESH, takes_stale
+from .result_ttl import TtlFunction, result_ttl_ms
+from .stale import Staleness, takes_stale
+from .stored import Drop, StoredReader, Valid, is_valid
 
 if TYPE_CHECKING:
     from .._records import Serializer
@@ -85,9 +83,6 @@ MUST_WAIT = E_TIMEOUT  # A non-blocking begin found a leader, or has not queried
 
 # Results of these types are shared as they are, because no web framework mutates them.
 PLAIN = frozenset((bool, bytes, dict, float, int, list, str, type(None)))
-
-# One call removes at most this many outdated results, because a process with older code may keep storing them.
-MAX_DROPS = 3
 
 TOO_LARGE = "it is larger than the table's max_response_len. Raise that, or return less"
 
@@ -124,21 +119,6 @@ class Settle(NamedTuple):
     abandons: bool = False  # The data reaches local followers and is not stored.
 
 
-class Drop(NamedTuple):
-    """Removes a stored result if it still equals ``data``.
-
-    Stores have no atomic compare-and-delete, so only the leader of the auxiliary ``key`` compares and removes the
-    result. Otherwise a slow caller could remove a new result that another caller has just stored.
-    """
-
-    key: bytes
-    name: bytes
-    data: bytes
-    request: _native.Request
-    is_valid: Optional[Callable[[Response], bool]] = None
-    """Validates the result again, because a new result may have the same bytes."""
-
-
 class Renew(NamedTuple):
     """Refreshes a stale result. ``steps`` computes the new result, and has its own ``reply`` list."""
 
@@ -156,7 +136,6 @@ class _Call:
 CALL = _Call()
 Step = Union[_Call, Begin, Settle, Drop, Renew]
 Steps = Generator[Step, None, None]
-Valid = Optional[Callable[[Any], object]]
 Reply = List[Any]
 """The one-item list for replies. In the end it holds the result, or another caller's ``Outcome`` with the result."""
 
@@ -238,20 +217,22 @@ def steps(
     reply: Reply,
     task: Optional[asyncio.Task[Any]] = None,
     valid: Valid = None,
+    *,
     renews: bool = False,
     background: bool = True,
     refresh: Optional[Refresh] = None,
+    ttl_of: Optional[TtlFunction] = None,
 ) -> Steps:
     """Yields the steps of one ``run``. A ``request`` of None means the table's options and no timeout. ``reply`` may
     hold a grant with the outcome of an earlier begin, and ``renews`` says that a new result may replace a stale one.
-    ``refresh`` is set if these are the steps of a ``Renew``. ``fn`` is used only for logging.
+    ``refresh`` is set if these are the steps of a ``Renew``. ``ttl_of`` replaces the request's TTL. ``fn`` is used
+    only for logging.
     """
     objects, serializer = table._objects, serializer or table._serializer
     link: Optional[Link] = None
     grant: Optional[Grant]
     attached = 0  # This is the lead's ID if its outcome may be cached.
-    drops_left = 0 if table._holds else MAX_DROPS
-    has_dropped = False
+    stored: Optional[StoredReader] = None
     grant, reply[0] = reply[0], None
     try:
         # Call `begin` until this caller leads, or has a result that it can use.
@@ -275,8 +256,7 @@ def steps(
                         table._probed()
                     request = make_request(name, None, None, None, None, 0)
                 link = link or objects.enter(name)
-                timeout_ms = request.timeout_ms
-                waiting_since = monotonic()
+                deadline = monotonic() + request.timeout_ms / 1000
                 yield Begin(request, grant, name)
                 grant = cast(Grant, reply[0])
                 code = grant.event.outcome
@@ -293,37 +273,12 @@ def steps(
             response = Response(owned, replayed)
             del owned
             if core.durable:
-                is_valid = None
-                try:
-                    reply[0] = read(objects, name, response, link, serializer)
-                except CalleeFailed:
-                    if replayed or not is_default_key(name):
-                        raise
-                    if request is not None and timeout_ms != FOREVER:
-                        request.timeout_ms = max(timeout_ms - int((monotonic() - waiting_since) * 1000), 0)
-                    continue
-                except Unreadable as error:
-                    if not (drops_left and error.is_outdated):
-                        raise
-                    logging.getLogger("onceflight").warning(
-                        "a stored result is unreadable and is computed again: %s", error.__cause__
-                    )
-                    drops_left -= 1
-                else:
-                    if not replayed or _is_valid(reply[0], valid):
-                        return
-                    is_valid = partial(_is_still_valid, table, name, serializer, valid)
-                # A result that is rejected again may be a stale one, which the table keeps serving during a refresh.
-                # After its first drop, this call therefore accepts only fresh results.
-                if has_dropped:
-                    FRESH.put(cast(_native.Request, request))
-                has_dropped = True
-                digest = hashlib.sha256(b"%d:%s%s" % (len(name), name, response.data))
-                key = b"\xffoutdated:" + digest.hexdigest()[:32].encode()
-                yield Drop(key, name, response.data, cast(_native.Request, request), is_valid)
+                stored = stored or StoredReader(table, name, cast(_native.Request, request), serializer, valid)
+                if (yield from stored.read(response, link, reply, deadline)):
+                    return
                 continue
             reply[0] = found = _find(objects, name, response, link, copies)
-            if found is not None and (not replayed or _is_valid(found, valid)):
+            if found is not None and (not replayed or is_valid(found, valid)):
                 return
             table._forget_response(name, response)
 
@@ -332,16 +287,10 @@ def steps(
         if request is not None and not renews and takes_stale(request):
             stale = _stale_result(table, grant, name, serializer, copies, valid)
             if stale:
-                grant.event.outcome = LEAD
-                # If an earlier refresh was lost, for example because its event loop ended, a new background task would
-                # probably be lost too. A task therefore refreshes in the foreground after the first attempt.
-                refresh = Refresh(background and (task is None or _attempt(grant) == 1))
-                refresh_reply: Reply = [grant]
+                same_run = partial(steps, table, name, fn, request, serializer, copies, ttl_of=ttl_of)
+                renew = _start_refresh(grant, name, request, same_run, background, task)
                 grant = None
-                renewal = partial(
-                    steps, table, name, fn, request, serializer, copies, refresh_reply, renews=True, refresh=refresh
-                )
-                yield Renew(name, renewal, refresh_reply, refresh, request.lease_ms)
+                yield renew
                 reply[0] = (reply[0] or stale)[0]
                 return
 
@@ -352,11 +301,11 @@ def steps(
         if refresh is not None:
             refresh.check_arguments(grant)
         if core.durable:
-            yield from _lead_over_store(table, grant, request, serializer, reply, renews, refresh)
+            yield from _lead_over_store(table, grant, request, serializer, reply, renews, refresh, ttl_of)
             return
 
         ttl_ms = table._ttl_ms if request is None or request.ttl_ms == DEFAULT else request.ttl_ms
-        if ttl_ms:
+        if ttl_ms or ttl_of is not None:
             attached = grant.event.lead
             objects.attach(name, attached)
         yield CALL
@@ -371,7 +320,9 @@ def steps(
         elif renews and name in objects.kept and not objects.can_keep(name, reply[0]):
             grant.state = ASKED  # The lead is cancelled, because an outcome would replace the old object.
         else:
-            _share(objects, grant, grant.lead.value, reply[0], ttl_ms, copies, False, request)
+            if ttl_of is not None:
+                ttl_ms = result_ttl_ms(ttl_of, name, reply[0])
+            _share(objects, grant, grant.lead.value, reply[0], ttl_ms, copies, ttl_of is not None, request)
     finally:
         if attached:
             objects.detach(name, attached)
@@ -380,6 +331,23 @@ def steps(
                 grant.let_go()
             grant.core.spares.append(grant)
         link = None  # A traceback may keep this frame alive.
+
+
+def _start_refresh(
+    grant: Grant,
+    name: bytes,
+    request: _native.Request,
+    same_run: Callable[..., Steps],
+    background: bool,
+    task: Optional[asyncio.Task[Any]],
+) -> Renew:
+    """Returns the step that takes over the grant. ``same_run`` is ``steps`` with the caller's options."""
+    grant.event.outcome = LEAD
+    # If an earlier refresh was lost, for example because its event loop ended, a new background task would probably be
+    # lost too. A task therefore refreshes in the foreground after the first attempt.
+    refresh = Refresh(background and (task is None or _attempt(grant) == 1))
+    reply: Reply = [grant]
+    return Renew(name, partial(same_run, reply, renews=True, refresh=refresh), reply, refresh, request.lease_ms)
 
 
 def _find(objects: Objects, name: bytes, response: Response, link: Optional[Link], copies: bool) -> Any:
@@ -391,18 +359,6 @@ def _find(objects: Objects, name: bytes, response: Response, link: Optional[Link
     if copies and type(found) is Outcome and found.error is None and found.copier is None:
         return Outcome.of(lead, found.value, True)  # The leader did not request copies.
     return found
-
-
-def _is_valid(found: Any, valid: Valid) -> bool:
-    if valid is None:
-        return True
-    if type(found) is Outcome:
-        return found.error is not None or bool(valid(found.value))
-    return bool(valid(found))
-
-
-def _is_still_valid(table: Base, name: bytes, serializer: Serializer, valid: Valid, response: Response) -> bool:
-    return _is_valid(read(table._objects, name, response, None, serializer), valid)
 
 
 def _stale_result(table: Base, grant: Grant, name: bytes, serializer: Serializer, copies: bool, valid: Valid) -> Reply:
@@ -417,7 +373,7 @@ def _stale_result(table: Base, grant: Grant, name: bytes, serializer: Serializer
             return []
     elif (found := _find(table._objects, name, response, None, copies)) is None:
         return []
-    return [found] if _is_valid(found, valid) else []
+    return [found] if is_valid(found, valid) else []
 
 
 def _share(
@@ -455,8 +411,11 @@ def _share(
         elif ttl_ms and request is None:
             objects.settled(name, lead_id, outcome, ttl_ms, 0, fresh_until)
         elif ttl_ms and request is not None:
+            renew_before_ms = request.renew_before_ms
+            if has_own_ttl:
+                renew_before_ms = Staleness(0, renew_before_ms).for_own_ttl(ttl_ms).renew_before
             # Only the library compares fingerprints, so a result that has one is never fresh for the fast path.
-            fresh_until = fresh_until - request.renew_before_ms / 1000 if request.fingerprint is None else 0.0
+            fresh_until = fresh_until - renew_before_ms / 1000 if request.fingerprint is None else 0.0
             objects.settled(name, lead_id, outcome, ttl_ms + request.stale_for_ms, request.fingerprint_len, fresh_until)
         else:  # There are no followers, and nothing is cached.
             del objects.settling[lead_id]
@@ -492,6 +451,7 @@ def _lead_over_store(
     reply: Reply,
     renews: bool,
     refresh: Optional[Refresh],
+    ttl_of: Optional[TtlFunction],
 ) -> Steps:
     """Calls the function under a lead over a store, and stores the serialized result."""
     name, watch = grant.name, open_transaction.watch()
@@ -516,9 +476,10 @@ def _lead_over_store(
         if reply[0] is None or isinstance(reply[0], Stale):
             grant.settled()
         return
+    ttl_ms = DEFAULT if ttl_of is None else result_ttl_ms(ttl_of, name, returned)
     result, store_error = write(returned, serializer), None
     if result.data is not None:
-        yield Settle(grant, VALUE, result.data)
+        yield Settle(grant, VALUE, result.data, ttl_ms)
         store_error = reply[0]
         if isinstance(store_error, TooLarge):
             result.lost = TOO_LARGE
@@ -528,7 +489,7 @@ def _lead_over_store(
         reply[0] = result.value
         return
     if result.lost:
-        store_error = yield from _settle_unkept(table, grant, name, result, reply)
+        store_error = yield from _settle_unkept(table, grant, name, result, ttl_ms, reply)
     if store_error is None or isinstance(store_error, Stale):
         grant.settled()
     if isinstance(store_error, Stale):
@@ -541,7 +502,9 @@ def _lead_over_store(
     reply[0] = result.value
 
 
-def _settle_unkept(table: Base, grant: Grant, name: bytes, result: Result, reply: Reply) -> Generator[Step, None, Any]:
+def _settle_unkept(
+    table: Base, grant: Grant, name: bytes, result: Result, ttl_ms: int, reply: Reply
+) -> Generator[Step, None, Any]:
     """Settles a lead whose result cannot be stored, and returns the store's error or None.
 
     These records are tried in order until one fits the size limit: ``NotKept`` with the fallback value, ``NotKept``
@@ -549,10 +512,10 @@ def _settle_unkept(table: Base, grant: Grant, name: bytes, result: Result, reply
     """
     not_kept = NotKept(f"{LOST}: {result.lost}{CURE}")
     if result.spare is not None:
-        yield Settle(grant, FAILED, described(0, not_kept, result.spare))
+        yield Settle(grant, FAILED, described(0, not_kept, result.spare), ttl_ms)
     if result.spare is None or isinstance(reply[0], TooLarge):
         result.spare = None
-        yield from _settle_with_error(table, grant, name, not_kept, DEFAULT, False)
+        yield from _settle_with_error(table, grant, name, not_kept, ttl_ms, False)
     if isinstance(reply[0], TooLarge):
         yield Settle(grant, VALUE, None)
     return reply[0]

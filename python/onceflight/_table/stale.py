@@ -37,6 +37,12 @@ class Staleness(NamedTuple):
                 )
         return Staleness(to_ms(stale_for, self.stale_for), to_ms(renew_before, self.renew_before))
 
+    def for_own_ttl(self, ttl_ms: int) -> Staleness:
+        """Returns the options for a result that brings its own TTL, by the library's rule: if ``renew_before`` covers
+        that whole TTL, the result is refreshed after half of it, because otherwise every call would refresh it.
+        """
+        return self if ttl_ms > self.renew_before else self._replace(renew_before=(ttl_ms + 1) // 2)
+
     def durations(self, ttl_ms: int) -> tuple[float, float]:
         """Returns the seconds for which a result with this TTL is cached, and for which it is fresh."""
         if not ttl_ms:
