@@ -28,7 +28,9 @@ from django.http import HttpResponse, JsonResponse, StreamingHttpResponse
 from django.shortcuts import redirect
 from django.test import Client, RequestFactory, SimpleTestCase, TestCase, TransactionTestCase, override_settings
 from django.utils.decorators import method_decorator
+from django.utils.functional import SimpleLazyObject
 from django.views import View
+from django.views.generic import RedirectView
 from shop import bank
 from shop.models import Order
 
@@ -87,9 +89,7 @@ class Site(Orders, TransactionTestCase):
             self.request = request
             return view(request.FILES["file"].read().decode() if request.FILES else request.POST["what"])
 
-        name = uuid.uuid4().hex
-        django_views.urlpatterns.append(urls.path(f"{name}/<number>", decorator(endpoint)))
-        return f"/{name}/7"
+        return self.route(decorator(endpoint))
 
     def serve_methods(self, view, methods, **policy):
         @method_decorator(onceflight.django.once(**policy))
@@ -97,10 +97,26 @@ class Site(Orders, TransactionTestCase):
             self.request = request
             return view("tea")
 
+        return self.route(type("Methods", (View,), {method.lower(): handler for method in methods}).as_view())
+
+    def serve_class(self, view, **policy):
+        class Returned(View):
+            @method_decorator(onceflight.django.once(**policy))
+            def get(self, request, number):
+                return view("tea")
+
+            def post(self, request, number):
+                return view("tea")
+
+        return self.route(Returned.as_view())
+
+    def route(self, view):
         name = uuid.uuid4().hex
-        view_class = type("Methods", (View,), {method.lower(): handler for method in methods})
-        django_views.urlpatterns.append(urls.path(f"{name}/<number>", view_class.as_view()))
+        django_views.urlpatterns.append(urls.path(f"{name}/<number>", view))
         return f"/{name}/7"
+
+    def set_cookie(self, name, value):
+        self.client.cookies[name] = value
 
     def fetch(self, method, path, headers):
         response = self.client.generic(method, path, headers=headers)
@@ -178,6 +194,13 @@ class ReturnUrls(once_cases.ReturnUrls, Site):
         self.block_order()
         self.assertEqual(self.client.get("/function/").content, b"form")
 
+    def test_a_redirect_view_takes_the_lock_unless_once_decorates_dispatch(self):
+        locked = onceflight.django.once(lock="order {number}")
+        self.block_order()
+        for name, status in ("get", 409), ("dispatch", 302):
+            view_class = method_decorator(locked, name=name)(type("Returned", (RedirectView,), {"url": "/"}))
+            self.assertEqual(self.client.get(self.route(view_class.as_view())).status_code, status)
+
     async def test_a_get_over_asgi_commits_and_releases_its_lock(self):
         path = self.serve_methods(self.order, ["GET"], lock="order {number}")
         self.assertEqual([(await self.async_client.get(path)).content for _ in range(2)], [b"tea 1", b"tea 2"])
@@ -205,6 +228,14 @@ class DecoratorsAbove(once_cases.Views, Site):
                 self.assertEqual([reply.text for reply in replies[3::4]], ["tea 1"] * 2)
                 self.assertEqual([reply.text for reply in replies[::4]], ["confirm your address"] * 2)
 
+    def test_only_the_errors_of_a_locks_function_are_deferred(self):
+        def fails(**_):
+            raise KeyError
+
+        policies = {"lock": fails}, {"lock": "order {missing}"}, {"key": fails}
+        paths = [self.serve_below(lambda call_view: HttpResponse(status=400), **policy) for policy in policies]
+        self.assertEqual([self.pay(path).status for path in paths], [400, 500, 500])
+
     def test_a_replay_is_not_transformed_twice(self):
         path = self.serve_below(lambda call_view: HttpResponse(b"[%s]" % call_view().content))
         first, retry = self.pay(path), self.pay(path)
@@ -224,6 +255,46 @@ class DecoratorsAbove(once_cases.Views, Site):
 
         path = self.serve_below(checked_afterwards)
         self.assertEqual(([self.pay(path).status for _ in range(4)], self.charged), ([200, 403, 403, 200], ["tea"]))
+
+
+class DecoratedUsers(once_cases.Views, Site):
+    """Tests a user that a decorator sets. test_credentials.py has the table of who may read the response."""
+
+    def setUp(self):
+        super().setUp()
+        for name in "ada", "bob":
+            User.objects.create(username=name)
+
+    def set_user(self, request):
+        request.user = SimpleLazyObject(lambda: User.objects.get(username=request.headers["X-Partner"]))
+
+    def as_partner(self, view):
+        return wraps(view)(lambda request, number: self.set_user(request) or view(request, number))
+
+    def statuses(self, view):
+        path = self.route(view)
+        return [self.pay(path, headers={"X-Partner": name}).status for name in ("ada", "bob", "ada")]
+
+    def test_a_decorator_that_changes_the_rejection_cant_restore_the_response(self):
+        view = self.as_partner(onceflight.django.once(lambda request, number: self.order("tea")))
+        outer = wraps(view)(lambda request, number: HttpResponse(view(request, number).content))
+        self.assertEqual((self.statuses(outer), self.charged), ([200, 409, 200], ["tea"]))
+
+    def test_a_user_that_is_set_between_two_wrappers_doesnt_prevent_a_replay(self):
+        inner = self.as_partner(onceflight.django.once(lambda request, number: self.order("tea")))
+        self.assertEqual((self.statuses(onceflight.django.once(inner))[::2], self.charged), ([200, 200], ["tea"]))
+
+    def test_an_async_view_reads_a_lazy_user(self):
+        @onceflight.django.once
+        async def view(request, number):
+            return HttpResponse()
+
+        @wraps(view)
+        async def outer(request, number):
+            self.set_user(request)
+            return await view(request, number)
+
+        self.assertEqual(self.statuses(outer), [200, 409, 200])
 
 
 class WeakIdentities(once_cases.WeakIdentities, Site):
@@ -612,14 +683,30 @@ class LongViews(Orders, TransactionTestCase):
                 self.release.clear()
 
 
+@skipUnless(connection.vendor in ("postgresql", "mysql"), "threads can't share a database in memory")
+@override_settings(ONCEFLIGHT={"WAIT": once_cases.SHORT_WAIT})
+class HungViews(once_cases.HungViews, Site):
+    def pay_on_thread(self, path, key):
+        try:
+            return self.pay(path, key)
+        finally:
+            connection.close()
+
+
 @skipIf(connection.vendor == "sqlite", "a SQLite file can't be unreachable")
-class Outage(Orders, TransactionTestCase):
+class Outage(once_cases.Views, Site):
     def test_an_unreachable_database_is_reported_as_unavailable(self):
+        self.check_unavailable("/pages/")
+
+    def test_the_outage_of_a_locks_function_is_not_deferred(self):
+        self.check_unavailable(self.serve(self.order, lock=lambda **_: Order.objects.count()))
+
+    def check_unavailable(self, path):
         connection.close()
         with socket.socket() as closed, self.assertLogs("onceflight.django"):
             closed.bind(("127.0.0.1", 0))
             with mock.patch.dict(connection.settings_dict, HOST="127.0.0.1", PORT=closed.getsockname()[1]):
-                response = self.post("/pages/", new_key())
+                response = self.post(path, new_key())
         self.assertEqual((response.status_code, response.headers["Onceflight-Problem"]), (503, "unavailable"))
         self.assert_order_count(0)
 

@@ -83,6 +83,24 @@ class Site(Case):
         self.app.include_router(router, prefix=f"/{name}")
         return f"/{name}/7"
 
+    def serve_class(self, view, **policy):
+        site = self
+
+        class Returned(HTTPEndpoint):
+            @onceflight.starlette.once(**policy)
+            def get(self, request):
+                return self.post(request)
+
+            def post(self, request):
+                with Session(site.engine) as site.session:
+                    return view("tea")
+
+        self.app.add_route("/returned/{number}", Returned)
+        return "/returned/7"
+
+    def set_cookie(self, name, value):
+        self.client.cookies.set(name, value)
+
     def fetch(self, method, path, headers):
         response = self.client.request(method, path, headers=headers)
         return response.status_code, response.headers, response.text
@@ -124,7 +142,15 @@ class Shared(once_cases.Keys, once_cases.Commits, once_cases.Payments, Site):
     pass
 
 
+class HungViews(once_cases.HungViews, Site):
+    options = {"wait": once_cases.SHORT_WAIT}
+
+
 class ReturnUrls(once_cases.ReturnUrls, Site):
+    @property
+    def options(self):  # An `HTTPEndpoint` has no session in which @once could find the database.
+        return {**once_cases.OPTIONS, "db": self.engine}
+
     def test_starlette_routes_reveal_their_methods(self):
         locked = onceflight.starlette.once(lock="order 7")
 

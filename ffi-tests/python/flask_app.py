@@ -17,6 +17,7 @@ from flask import (
     request,
     session,
 )
+from flask.views import MethodView
 from flask_login import LoginManager, UserMixin, login_user
 from flask_sqlalchemy import SQLAlchemy
 from jinja2 import DictLoader
@@ -141,6 +142,21 @@ class Site(Case):
         for method in methods:
             self.app.add_url_rule(f"/{name}/<number>", name, endpoint, methods=[method])
         return f"/{name}/7"
+
+    def serve_class(self, view, **policy):
+        class Returned(MethodView):
+            @once(**policy)
+            def get(self, number):
+                return view("tea")
+
+            def post(self, number):
+                return view("tea")
+
+        self.app.add_url_rule("/returned/<number>", view_func=Returned.as_view("returned"))
+        return "/returned/7"
+
+    def set_cookie(self, name, value):
+        self.client.set_cookie(name, value)
 
     def fetch(self, method, path, headers):
         response = self.client.open(path, method=method, headers=headers)

@@ -21,6 +21,10 @@ class ReturnUrls(once_cases.ReturnUrls, Site):
     pass
 
 
+class HungViews(once_cases.HungViews, Site):
+    options = {"wait": once_cases.SHORT_WAIT}
+
+
 class Locks(Case):
     def views(self, app):
         @app.before_request

@@ -8,8 +8,10 @@ they are also run on the servers. A `Site` is configured with `OPTIONS`, and has
 | `serve(view, **policy)` | routes a new path to `view(what)` with @once, and returns that path for order 7 |
 | `serve_plain(view)` | does the same without @once |
 | `serve_methods(view, methods, **policy)` | routes these methods of a new path to `view("tea")` with @once |
+| `serve_class(view, **policy)` | routes a class to `view("tea")`, whose `get` has @once and whose `post` doesn't |
 | `fetch(method, path, headers)` | sends a request without a body, and returns the same as `send` |
 | `browser(user)` | returns a new `client` that has seen a form, and has logged in unless the user is None |
+| `set_cookie(name, value)` | stores a cookie in `client` |
 | `send(path, headers, fields, file)` | posts a form, and returns the status, the headers and the text |
 | `show_form()` | returns the headers and text of a page that has a key and asks to be cached publicly |
 | `add(what)`, `orders()` | charges, writes and commits an order; lists the orders |
@@ -24,9 +26,11 @@ they are also run on the servers. A `Site` is configured with `OPTIONS`, and has
 """
 
 import re
+import threading
 import time
 import uuid
 from collections import namedtuple
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from unittest import mock
 
@@ -36,9 +40,12 @@ from onceflight._once.readers import Reader
 from onceflight._once.records import Records
 from onceflight._once.work import Work
 
+from capi import PATIENCE
+
 Reply = namedtuple("Reply", "status headers text")
 HTML = {"Accept": "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"}
 OPTIONS = {"wait": 0, "keep_for": 7200, "ignore_fields": ["sent_at"]}
+SHORT_WAIT = 0.05
 
 
 @contextmanager
@@ -308,6 +315,11 @@ class ReturnUrls(Views):
         self.block_order()
         self.assertEqual([self.fetch(method, path, {})[0] for method in ("GET", "POST")], [200, 409])
 
+    def test_a_class_takes_the_lock_if_only_its_get_has_once(self):
+        path = self.serve_class(self.order, lock="order {number}")
+        self.block_order()
+        self.assertEqual([self.fetch(method, path, {})[0] for method in ("GET", "POST")], [409, 200])
+
     def test_a_get_has_no_key_and_no_replay(self):
         policies = {"lock": "order {number}"}, {"key": "order {number}"}, {}
         for path in [self.serve_methods(self.order, ["GET"], **policy) for policy in policies]:
@@ -323,6 +335,58 @@ class ReturnUrls(Views):
         path = self.serve_methods(view, ["GET"], lock="order {number}", repeatable=True)
         self.assertEqual([self.fetch("GET", path, {})[0] for _ in range(2)], [502, 200])
         self.assertEqual((len(self.orders()), len(set(self.charged))), (1, 1))
+
+
+class HungViews(Views):
+    """Tests a view that doesn't return, while other requests wait briefly and give up."""
+
+    CALLERS = 4
+
+    def pay_on_thread(self, path, key):
+        return self.pay(path, key)
+
+    def test_a_hung_view_keeps_its_key_and_is_logged_once(self):
+        self.check_hung_view("1")
+
+    def test_a_hung_view_keeps_its_lock_and_is_logged_once(self):
+        self.check_hung_view(None, lock="order {number}", repeatable=True)
+
+    def check_hung_view(self, key, **policy):
+        has_begun, may_return = threading.Event(), threading.Event()
+
+        def view(what):
+            self.charged.append(what)
+            has_begun.set()
+            may_return.wait(PATIENCE)
+            return self.respond("paid", 200)
+
+        def give_up_at(seconds):
+            clock.monotonic.return_value = seconds
+            heartbeat = scheduler.add.call_args.args[0]
+            heartbeat()
+            for reply in pool.map(self.pay_on_thread, [path] * self.CALLERS, [key] * self.CALLERS):
+                self.assertEqual((reply.status, reply.headers["Onceflight-Problem"]), (409, "in-progress"))
+
+        path = self.serve(view, **policy)
+        with (
+            mock.patch.object(leases, "LEASE", 3600),
+            mock.patch.object(leases, "scheduler") as scheduler,
+            mock.patch.object(leases, "time", **{"monotonic.return_value": 0}) as clock,
+            ThreadPoolExecutor(1 + self.CALLERS) as pool,
+        ):
+            hung = pool.submit(self.pay_on_thread, path, key)
+            try:
+                self.assertTrue(has_begun.wait(PATIENCE))
+                with self.assertLogs("onceflight", "WARNING") as logged:
+                    give_up_at(leases.SLOW_VIEW_WARNING - 1)
+                    self.assertEqual(logged.output, [])
+                    give_up_at(leases.SLOW_VIEW_WARNING + 1)
+                    give_up_at(10 * leases.SLOW_VIEW_WARNING)
+            finally:
+                may_return.set()
+            self.assertEqual((hung.result().text, self.charged), ("paid", ["tea"]))
+        (record,) = logged.records
+        self.assertEqual(record.getMessage(), f"POST {path}, client has run for 100 seconds and still holds its key")
 
 
 class WeakIdentities(Views):
@@ -349,6 +413,16 @@ class WeakIdentities(Views):
             self.log_in("bob")
             self.assertEqual(self.pay(self.path, key).headers["Onceflight-Problem"], "carried-out")
         self.assertEqual(len(self.orders()), 2)
+
+    def test_a_guests_form_is_replayed_after_a_load_balancer_has_changed_its_cookie(self):
+        key = re.search(r'name="idempotency_key" value="(.+?)"', self.show_form()[1])[1]
+        self.set_cookie("AWSALB", "first")
+        first = self.pay(self.path, key)  # The view changes the session.
+        self.set_cookie("AWSALB", "second")
+        self.assertEqual(self.pay(self.path, key).text, first.text)
+        self.log_in("bob")
+        self.assertEqual(self.pay(self.path, key).headers["Onceflight-Problem"], "carried-out")
+        self.assertEqual(len(self.orders()), 1)
 
     def test_a_response_without_a_digest_of_the_headers_is_replayed(self):
         """Release 0.1.1 stores only the first two digests."""

@@ -6,8 +6,9 @@ A client buys a voucher with a token. The same request then arrives after someth
 import contextlib
 import functools
 import uuid
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Annotated
+from unittest import mock
 
 import django
 import fastapi
@@ -27,6 +28,7 @@ import support  # noqa: F401 # This puts the package on the path.
 import onceflight.fastapi
 import onceflight.flask
 from onceflight import asgi, wsgi
+from onceflight._once.readers import Reader
 
 VOUCHER = "VOUCHER-123"
 REPLAY, WITHHELD = "the replay", "carried-out"
@@ -43,6 +45,15 @@ EXPECTED = {
     "lost role": {OUTSIDE: 403, INSIDE: REPLAY},
 }
 POLICIES = {"client key": {}, "lock": {"lock": "order {order}"}, "key": {"key": "order {order}"}}
+GUESSABLE_KEY, RANDOM_KEY = "order-1001", "6f1c0a52-93be-4d07-a1c4-0e5b7d28f936"
+
+GUEST_COOKIES = "login=ada; AWSALB=1"
+DIGESTS_OF_0_1_2 = [
+    "a81e0940563378f86dc9f10c8b4a0d48",
+    "a81e0940563378f86dc9f10c8b4a0d48",
+    "headers:b613679a0814d9ec772f95d778c35fc5",
+]
+"""The readers that release 0.1.2 stores for a request with those cookies, and without a credential header."""
 
 
 class Shop:
@@ -68,8 +79,9 @@ class Shop:
         self.sales += 1
         return VOUCHER, 200
 
-    def buy(self, client, token):
-        headers = {"Idempotency-Key": "order-1001", **({self.header: token} if token else {})}
+    def buy(self, client, token, key=GUESSABLE_KEY, cookies=None):
+        headers = {"Idempotency-Key": key, self.header: token, "Cookie": cookies}
+        headers = {name: value for name, value in headers.items() if value}
         response = client.post(f"/orders/{self.order}", json={"value": 50}, headers=headers)
         if VOUCHER in response.text:
             return REPLAY if "Idempotent-Replayed" in response.headers else VOUCHER
@@ -150,6 +162,22 @@ def django_app(shop, policy):
     return django_client(buy)
 
 
+def partner_app(shop, policy):
+    """A Django decorator sets the user, and also admits guests."""
+    from onceflight.django import once
+
+    def set_user(request):
+        if partner := request.headers.get(shop.header):
+            request.user = SimpleNamespace(pk=partner, is_authenticated=True)
+
+    @checked_by(set_user)
+    @once(**policy)
+    def buy(request, order):
+        return HttpResponse(shop.sell(request.headers)[0])
+
+    return django_client(buy)
+
+
 def rest_framework_app(shop, policy):
     from rest_framework.decorators import api_view, authentication_classes, permission_classes
     from rest_framework.exceptions import APIException
@@ -201,6 +229,7 @@ def asgi_middleware(shop, policy):
     return TestClient(authenticated)
 
 
+ONCE_APPS = pytest.mark.parametrize("app", [flask_app, fastapi_app, django_app, rest_framework_app])
 APPS = pytest.mark.parametrize(
     ("app", "policy"),
     [
@@ -248,3 +277,86 @@ def test_another_valid_token_does_not_receive_the_response(tmp_path, app, policy
     shop = Shop(tmp_path, OUTSIDE, header)
     with app(shop, POLICIES[policy]) as client:
         assert [shop.buy(client, token) for token in ("ada", "bob", "ada")] == [VOUCHER, WITHHELD, REPLAY]
+
+
+def stored_by(release):
+    if release == "current":
+        return contextlib.nullcontext()
+    return mock.patch.object(Reader, "digests", return_value=DIGESTS_OF_0_1_2)
+
+
+@APPS
+def test_a_check_that_passes_does_not_separate_callers_with_an_unlisted_header(tmp_path, app, policy):
+    shop = Shop(tmp_path, OUTSIDE, "X-Partner-Key")
+    with app(shop, POLICIES[policy]) as client:
+        assert [shop.buy(client, token) for token in ("ada", "bob")] == [VOUCHER, REPLAY]
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize("key", [GUESSABLE_KEY, RANDOM_KEY])
+@pytest.mark.parametrize(
+    ("first_release", "partner", "cookies", "expected"),
+    [
+        ("current", "ada", GUEST_COOKIES, REPLAY),
+        ("current", "bob", GUEST_COOKIES, WITHHELD),
+        ("current", None, GUEST_COOKIES, WITHHELD),
+        ("current", "ada", "login=bob; AWSALB=1", WITHHELD),  # The right user grants nothing.
+        ("0.1.2", "ada", GUEST_COOKIES, REPLAY),
+        ("0.1.2", "bob", GUEST_COOKIES, REPLAY),  # The record doesn't say who the user was.
+        ("0.1.2", "ada", "login=bob; AWSALB=1", WITHHELD),
+    ],
+)
+def test_a_user_from_a_django_decorator(tmp_path, policy, key, first_release, partner, cookies, expected):
+    shop = Shop(tmp_path, None, "X-Partner-Key")
+    with partner_app(shop, POLICIES[policy]) as client:
+        with stored_by(first_release):
+            assert shop.buy(client, "ada", key, GUEST_COOKIES) == VOUCHER
+        assert shop.buy(client, partner, key, cookies) == expected
+        assert (shop.buy(client, "ada", key, GUEST_COOKIES), shop.sales) == (REPLAY, 1)
+
+
+@ONCE_APPS
+@pytest.mark.parametrize(
+    ("first_release", "policy", "key", "expected"),
+    [
+        ("current", "client key", RANDOM_KEY, REPLAY),
+        ("current", "lock", RANDOM_KEY, REPLAY),
+        ("current", "client key", GUESSABLE_KEY, WITHHELD),
+        ("current", "key", RANDOM_KEY, WITHHELD),  # Another guest needs only the URL.
+        ("0.1.2", "client key", RANDOM_KEY, WITHHELD),
+    ],
+)
+def test_a_guest_whose_load_balancer_cookie_has_changed(tmp_path, app, first_release, policy, key, expected):
+    shop = Shop(tmp_path, None)
+    with app(shop, POLICIES[policy]) as client:
+        with stored_by(first_release):
+            assert shop.buy(client, None, key, GUEST_COOKIES) == VOUCHER
+        assert shop.buy(client, None, key, "login=ada; AWSALB=2; __cf_bm=2") == expected
+        for others in "login=bob; AWSALB=1", "AWSALB=1", "login=ada; AWSALB=1; nameless":
+            assert shop.buy(client, None, key, others) == WITHHELD
+        assert shop.buy(client, "eve", key, "login=ada; AWSALB=2") == WITHHELD
+        assert (shop.buy(client, None, key, GUEST_COOKIES), shop.sales) == (REPLAY, 1)
+
+
+def test_new_digests_change_nothing_for_an_earlier_release(tmp_path):
+    """Release 0.1.2 reads only the digests without a prefix, and the one of the headers."""
+    shop, stored, digests = Shop(tmp_path, None, "X-Partner-Key"), [], Reader.digests
+
+    def record_digests(reader, response):
+        stored[:] = digests(reader, response)
+        return stored
+
+    with partner_app(shop, {}) as client, mock.patch.object(Reader, "digests", record_digests):
+        shop.buy(client, "ada", RANDOM_KEY, GUEST_COOKIES)
+    assert stored[:3] == DIGESTS_OF_0_1_2
+    assert [digest.partition(":")[0] for digest in stored[3:]] == ["guest", "user"]
+
+
+@pytest.mark.parametrize("app", [flask_app, fastapi_app, django_app])
+def test_a_check_runs_even_if_the_locks_function_raises(tmp_path, app):
+    shop = Shop(tmp_path, OUTSIDE)
+    with app(shop, {"lock": mock.Mock(side_effect=KeyError)}) as client:
+        assert shop.buy(client, "eve") == 401
+        with contextlib.suppress(KeyError):  # FastAPI's test client raises the error.
+            assert shop.buy(client, "ada") == 500
+    assert shop.sales == 0

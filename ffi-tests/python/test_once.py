@@ -251,6 +251,18 @@ class Lifecycle(Sqlite, unittest.TestCase):
             problems = [self.problem(key, user=None, cookie=cookie) for cookie in retries]
             self.assertEqual(problems, [None, None, "carried-out", "carried-out"])
 
+    def test_a_uuid_tolerates_a_new_load_balancer_cookie_but_not_after_a_logout(self):
+        for set_cookie, retry, problem in (
+            ("login=renewed", "login=ada; AWSALB=2", None),
+            ("login=renewed", "login=renewed; AWSALB=2", None),
+            ("login=; Max-Age=0", "login=ada; AWSALB=2", None),
+            ("login=; Max-Age=0", "AWSALB=2", "carried-out"),
+        ):
+            with self.subTest(set_cookie, retry=retry):
+                key, response = str(uuid.uuid4()), PAID._replace(headers=[("Set-Cookie", set_cookie)])
+                self.begin(key, user=None, cookie="login=ada; AWSALB=1").settle(response)
+                self.assertEqual(self.problem(key, user=None, cookie=retry), problem)
+
     def test_a_guests_response_that_was_stored_without_readers_is_replayed(self):
         with mock.patch.object(responses, "ownership", return_value=[]):
             self.begin(user=None, guest="g").settle(PAID)

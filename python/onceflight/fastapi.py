@@ -79,7 +79,7 @@ def once(
     ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. Names in braces
     refer to the view's arguments. You can also pass a function of those arguments. Every finished request releases the
     lock, so the view must check whether the order is already paid. A client key is optional. If a request has one, a
-    retry with that key still receives the first response. A GET takes the lock only if its view accepts nothing else.
+    retry with that key still receives the first response. A GET takes the lock only if ``@once`` covers nothing else.
 
     ``repeatable=True``: after an exception, a 5xx response or a crash, the view's writes are rolled back and a retry
     runs it again. Pass ``provider_key(request)`` to your payment provider to make that safe. Without this option,

@@ -139,7 +139,7 @@ class Idempotency:
             if view is None or request.routing_exception is not None:
                 return dispatch(*arguments)
             check_order(view)
-            if _has_once(view):
+            if _has_once(view, request.method):
                 return dispatch(*arguments)
             return self.run(DEFAULT_POLICY, {}, lambda: dispatch(*arguments))
 
@@ -261,7 +261,7 @@ def once(
     ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. Names in braces
     refer to the view's arguments. You can also pass a function of those arguments. Every finished request releases the
     lock, so the view must check whether the order is already paid. A client key is optional. If a request has one, a
-    retry with that key still receives the first response. A GET takes the lock only if its view accepts nothing else.
+    retry with that key still receives the first response. A GET takes the lock only if ``@once`` covers nothing else.
 
     ``repeatable=True``: after an exception, a 5xx response or a crash, the view's writes are rolled back and a retry
     runs it again. Pass ``provider_key()`` to your payment provider to make that safe. Without this option,
@@ -341,19 +341,21 @@ def _add_template_global(app: Flask) -> None:
     setattr(app, "create_jinja_environment", create_with_key)  # noqa: B010
 
 
-def _has_once(view: Callable[..., Any]) -> bool:
-    """Returns whether the view, or the method that handles this request, has ``@once``."""
+def _has_once(view: Any, method: str) -> bool:
+    """Returns whether the view, or its handler for this HTTP method, has ``@once``."""
     kind = getattr(view, "view_class", None)
-    methods = (getattr(kind, name, None) for name in (request.method.lower(), "dispatch_request"))
-    return any(hasattr(it, POLICY) for it in (view, *methods))
+    handlers = (getattr(kind, name, None) for name in (method.lower(), "dispatch_request"))
+    return any(hasattr(handler, POLICY) for handler in (view, *handlers))
 
 
 def _methods() -> List[str]:
-    """Returns the methods that the current view accepts on any of its routes."""
+    """Returns the methods that ``@once`` covers on any route of the current view."""
     views = current_app.view_functions
     view = views.get(request.endpoint or "")
     routes = [route for route in current_app.url_map.iter_rules() if views.get(route.endpoint) is view]
-    return [method for route in routes for method in route.methods or ()]
+    accepted = [method for route in routes for method in route.methods or ()]
+    # If a decorator hides ``@once``, nothing shows which methods have it.
+    return [method for method in accepted if _has_once(view, method)] if _has_once(view, "GET") else accepted
 
 
 # Reading the request

@@ -34,7 +34,7 @@ SHARED_TOKEN = b"\x01" * 16
 
 NO_PROVIDER_KEY = (
     "provider_key() must be called inside a view with @once(repeatable=True) or @once(lock=...), while it handles a"
-    " request such as POST. A GET needs lock=, and a view that accepts no other method"
+    " request such as POST. A GET needs lock=, and @once must cover no other method of its view"
 )
 
 

@@ -55,17 +55,17 @@ class Policy:
     def requirement(self) -> int:
         return REQUIRED if self.requires_key and self.lock is None else OPTIONAL
 
-    def protects(self, method: str, accepted_methods: Callable[[], Iterable[str]]) -> bool:
-        """Returns whether a request claims anything. ``accepted_methods`` returns the methods of its view.
+    def protects(self, method: str, covered_methods: Callable[[], Iterable[str]]) -> bool:
+        """Returns whether a request claims anything. ``covered_methods`` returns its view's methods with ``@once``.
 
-        A GET has no key, but takes the lock of a view that accepts nothing else, such as a provider's return URL. In a
-        view that also accepts POST, the GET only shows a form, which must not wait for a running payment.
+        A GET has no key, but takes the lock if ``@once`` covers nothing else, as in a provider's return URL. If
+        ``@once`` also covers POST, the GET only shows a form, which must not wait for a running payment.
         """
         if requirement_of(method) != OFF:
             return True
         if self.lock is None or method not in READS:
             return False
-        return set(accepted_methods()) - {"HEAD", "OPTIONS"} == {"GET"}
+        return set(covered_methods()) - {"HEAD", "OPTIONS"} == {"GET"}
 
     def route(self, view: str, names: Mapping[str, Any], module: str = "") -> Optional[Route]:
         """Returns the route key, or None if the client has to supply a key."""

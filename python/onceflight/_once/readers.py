@@ -2,10 +2,20 @@
 
 Such an application may still have a login that onceflight doesn't know about. The response is therefore stored with two
 digests of the first request's credentials and session: one from before the view ran, and one from after. A retry gets
-the response only if its own digest equals one of the two.
+the response only if it has one of those two states.
 
-A third digest covers all credential headers, which no response can change. It is separate, because release 0.1.1
-computes the other two from only ``Authorization`` and ``X-API-Key``, and has to recognise them.
+Release 0.1.1 computes these two digests too, and has to recognise them. Each further rule therefore has a digest of its
+own, with a prefix:
+
+| Prefix | The digest covers | A retry |
+|-|-|-|
+| none | ``Authorization`` or else the cookies, ``X-API-Key``, and the session | must match one, or a ``guest:`` one |
+| ``guest:`` | the same, without the cookies of load balancers and anti-bot services | may match, with a random key |
+| ``headers:`` | all credential headers | must match |
+| ``user:`` | the user that a Django decorator has set | must match |
+
+An earlier release ignores the prefixes that it doesn't know, so they never grant access there. A condition whose digest
+is missing doesn't apply.
 """
 
 from __future__ import annotations
@@ -14,16 +24,20 @@ import hmac
 import json
 import re
 from functools import cached_property
-from typing import Any, Callable, Collection, Dict, List, Mapping, NamedTuple
+from typing import Any, Callable, Collection, Dict, List, Mapping, NamedTuple, Optional
 
-from .._http.rules import Field, Headers, credential_lines, latin, to_request
+from .._http.rules import USUAL, Answer, Field, Headers, credential_lines, latin, to_request
 from .options import Options
 
 TRANSIENT = frozenset({"_flashes", "_messages", "csrf_token", "_csrftoken", "_fresh", "_permanent"})
 """These session entries of Flask, Django and their extensions change between pages and say nothing about the user."""
 
 _DELETES_COOKIE = re.compile(r";\s*(max-age=(0|-\d+)\s*(;|$)|expires=[^;]*\b1970\b)", re.IGNORECASE)
+_GUEST_PREFIX = "guest:"
 _HEADERS_PREFIX = "headers:"
+_USER_PREFIX = "user:"
+_CREDENTIALS_MARK = re.compile(rb"credentials executed ([0-9a-f]+)")
+"""Finds the digest in a record of the C library. ``src/http/credentials.rs`` defines this stored format."""
 _ANY_UUID = b"00000000-0000-4000-8000-000000000000"
 
 
@@ -42,32 +56,64 @@ NO_SESSION = Session()
 class Reader:
     """The credentials and the session of one request."""
 
-    def __init__(self, options: Options, header: Field, session: Session) -> None:
+    user: Optional[str] = None
+    """The ID of the user when the request reached Django's ``@once`` wrapper, or an empty string if it had no user. It
+    is None until then, and in the other frameworks.
+    """
+
+    def __init__(self, options: Options, header: Field, session: Session, *, has_random_key: bool) -> None:
+        """``has_random_key`` means that nobody can guess the key. With any other key, a load balancer's cookie may be
+        all that distinguishes two guests.
+        """
         self._options, self._session = options, session
+        self._has_random_key = has_random_key
         self._authorization, self._api_key = header("authorization"), header("x-api-key")
         self._credential_lines = credential_lines(header)
-        pairs = (part.strip().partition("=") for part in (header("cookie") or "").split(";"))
+        pairs = [part.strip().partition("=") for part in (header("cookie") or "").split(";")]
         self._cookies = {name: value for name, _, value in pairs if name}
+        self._nameless_cookies = [value for value, separator, _ in pairs if value and not separator]
 
     @cached_property
     def initial_digest(self) -> str:
         """The digest of the request as it was received. It is cached, so read it before the view runs."""
-        return self._digest(self._cookies, self._session.initial())
+        return self._digest(self._cookies, self._initial_session)
+
+    @cached_property
+    def _initial_session(self) -> Any:
+        return _content(self._session.initial())
 
     def digests(self, response: Headers) -> List[str]:
         """Returns the digests to store with the response."""
-        return [self.initial_digest, self._final_digest(response), self._headers_digest()]
+        cookies = self._cookies_after(response)
+        session = _content(self._session.current())
+        digests = [self.initial_digest, self._digest(cookies, session), self._headers_digest()]
+        if self._has_random_key:
+            initial = self._guest_digest(self._cookies, self._initial_session)
+            final = self._guest_digest(cookies, session)
+            # If the response has ended a login, its client can no longer be distinguished from a stranger.
+            digests += [initial] if final in (initial, self._guest_digest({}, {})) else [initial, final]
+        if self.user:
+            digests.append(self._user_digest())
+        return digests
 
     def matches(self, stored: List[str]) -> bool:
-        """Returns whether this request may read a response with these digests. Older responses have only two."""
-        has_headers = any(digest.startswith(_HEADERS_PREFIX) for digest in stored)
-        return self.initial_digest in stored and (not has_headers or self._headers_digest() in stored)
+        """Returns whether this request may read a response with these digests."""
+        if _has_prefix(stored, _HEADERS_PREFIX) and self._headers_digest() not in stored:
+            return False
+        if self.user is not None and _has_prefix(stored, _USER_PREFIX) and self._user_digest() not in stored:
+            return False
+        if self.initial_digest in stored:
+            return True
+        return self._has_random_key and self._guest_digest(self._cookies, self._initial_session) in stored
 
     def _headers_digest(self) -> str:
         return _HEADERS_PREFIX + self._hash(self._credential_lines)
 
-    def _final_digest(self, response: Headers) -> str:
-        """Returns the digest that a retry will have after the client has stored this response's cookies."""
+    def _user_digest(self) -> str:
+        return _USER_PREFIX + self._hash(json.dumps(self.user).encode())
+
+    def _cookies_after(self, response: Headers) -> Dict[str, str]:
+        """Returns the cookies that a retry will have after the client has stored this response's cookies."""
         cookies = dict(self._cookies)
         for cookie in (value for name, value in response if name.lower() == "set-cookie"):
             name, _, value = cookie.partition(";")[0].strip().partition("=")
@@ -75,20 +121,47 @@ class Reader:
                 cookies.pop(name, None)
             else:
                 cookies[name] = value
-        return self._digest(cookies, self._session.current())
+        return cookies
 
-    def _digest(self, cookies: Dict[str, str], session: Mapping[str, Any]) -> str:
-        content = {name: value for name, value in session.items() if name not in TRANSIENT}
-        # The round trip turns integer keys into strings, as storing the session would.
-        content = json.loads(json.dumps(content, default=str, skipkeys=True))
-        parts = [self._authorization or self._cookie_digest(cookies), self._api_key, content]
+    def _digest(self, cookies: Dict[str, str], session: Any) -> str:
+        parts = [self._authorization or self._cookie_digest(cookies), self._api_key, session]
         return self._hash(json.dumps(parts, sort_keys=True).encode())
+
+    def _guest_digest(self, cookies: Dict[str, str], session: Any) -> str:
+        parts = [self._authorization or self._login_cookie_digest(cookies), self._api_key, session]
+        return _GUEST_PREFIX + self._hash(json.dumps(parts, sort_keys=True).encode())
 
     def _hash(self, text: bytes) -> str:
         return hmac.new(self._options.secret or b"", text, "sha256").hexdigest()[:32]
 
     def _cookie_digest(self, cookies: Dict[str, str]) -> str:
         """Hashes the cookies through the C library, which has the list of analytics cookies to ignore."""
-        header = "; ".join(f"{name}={value}" for name, value in cookies.items() if name not in self._session.cookies)
+        header = "; ".join(self._cookie_pairs(cookies))
         request = to_request("POST", key=_ANY_UUID, host=b"any", path=b"/", cookie=latin(header) or None)
         return self._options.rules.identify(request).reader
+
+    def _login_cookie_digest(self, cookies: Dict[str, str]) -> str:
+        """Hashes the cookies that may belong to a login.
+
+        Only the C library has the list of the other cookies. It returns this hash in the record of any response to a
+        request without a principal.
+        """
+        header = "; ".join([*self._cookie_pairs(cookies), *self._nameless_cookies])
+        request = to_request("POST", cookie=latin(header) or None, headers=b"")
+        record = self._options.rules.classify(request, Answer(200, [], b""), is_whole=True, keep=USUAL, signs=0).data
+        (digest,) = _CREDENTIALS_MARK.findall(record)
+        return str(digest.decode())
+
+    def _cookie_pairs(self, cookies: Dict[str, str]) -> List[str]:
+        return [f"{name}={value}" for name, value in cookies.items() if name not in self._session.cookies]
+
+
+def _content(session: Mapping[str, Any]) -> Any:
+    """Returns a copy of the session's entries that may identify a user."""
+    content = {name: value for name, value in session.items() if name not in TRANSIENT}
+    # The round trip turns integer keys into strings, as storing the session would.
+    return json.loads(json.dumps(content, default=str, skipkeys=True))
+
+
+def _has_prefix(digests: List[str], prefix: str) -> bool:
+    return any(digest.startswith(prefix) for digest in digests)

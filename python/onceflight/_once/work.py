@@ -124,8 +124,8 @@ class Work:
     # The adapter reads these.
     early_response: Optional[Answer] = None
     """A replay or a rejection. If it is set, the client receives it and the view must not run."""
-    has_stored_response = False
-    """Whether ``early_response`` is a replay, or the rejection of a caller who may not read the stored response."""
+    stored_response: Optional[StoredResponse] = None
+    """If this is set, ``early_response`` is its replay, or the rejection of a caller who may not read it."""
     response: Optional[Answer] = None
     """The view's response, once it is known."""
     is_unknown = False
@@ -208,7 +208,7 @@ class Work:
         if isinstance(outcome, Granted):
             self._become_leader(outcome)
         elif isinstance(outcome, StoredResponse):
-            self.has_stored_response = True
+            self.stored_response = outcome
             self.early_response = responses.replay(self.request, outcome)
         elif isinstance(outcome, Blocked):
             self._blocked_epoch = outcome.epoch

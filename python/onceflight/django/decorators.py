@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import partial, wraps
+from functools import wraps
 from typing import Any, Callable, List, Optional, Tuple, TypeVar, overload
 from uuid import uuid4
 
@@ -20,8 +20,8 @@ View = TypeVar("View", bound=Callable[..., Any])
 WORK = "_onceflight_work"
 """The request attribute that holds the `DjangoWork` while the view runs."""
 KEY_ERROR = "_onceflight_key_error"
-"""The request attribute that holds an EmptyKey error. The ``@once`` wrapper raises the error, so that a login check in
-an outer decorator runs first.
+"""The request attribute that holds an EmptyKey error, or an error of the lock's function. The ``@once`` wrapper raises
+the error, so that the checks of outer decorators run first, and the view never runs without its lock.
 """
 
 
@@ -53,7 +53,8 @@ def once(
     ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. The braces
     name the view's arguments; a function of those arguments works too. Every finished request releases the lock, so
     the view must check whether the order is already paid. A client key is optional. If a request has one, a retry with
-    that key still receives the first response. A GET takes the lock only in a class that accepts nothing else.
+    that key still receives the first response. A GET takes the lock only in a class, and only if ``get`` is its one
+    method with ``@once``.
 
     ``repeatable=True``: after an exception, a 5xx response or a crash, the view's writes are rolled back and a retry
     runs it again. Pass ``provider_key(request)`` to your payment provider to make that safe. Without this option,
@@ -71,8 +72,8 @@ def once(
     policy = Policy(key, only_database=only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorate(view: Callable[..., Any]) -> Callable[..., Any]:
-        def enter(arguments: Any) -> Optional[Callable[[], HttpResponseBase]]:
-            """Returns the function that responds instead of the view, if the key has a stored response."""
+        def enter(arguments: Any) -> Optional[HttpResponseBase]:
+            """Returns the response to send instead of calling the view, if the key has a stored response."""
             # A method's first argument is the view instance. REST framework wraps Django's request in its own class.
             argument = next(argument for argument in arguments if hasattr(argument, "META"))
             request = getattr(argument, "_request", argument)
@@ -85,17 +86,18 @@ def once(
             if hasattr(request, KEY_ERROR):
                 raise getattr(request, KEY_ERROR)
             if hasattr(request, REPLAY):
-                return partial(getattr(request, REPLAY).respond, has_checked_permissions=argument is not request)
+                return getattr(request, REPLAY).respond(has_checked_permissions=argument is not request)
             if hasattr(request, WORK):
-                getattr(request, WORK).has_reached_view = True
+                getattr(request, WORK).reach_view(request)
             return None
 
         if iscoroutinefunction(view):
 
             @wraps(view)
             async def async_wrapper(*arguments: Any, **names: Any) -> Any:
-                replay = enter(arguments)
-                return await (view(*arguments, **names) if replay is None else sync_to_async(replay)())
+                # Reading a lazy user may query the database, which Django forbids on the event loop.
+                replay = await sync_to_async(enter)(arguments)
+                return await view(*arguments, **names) if replay is None else replay
 
             decorated: Callable[..., Any] = async_wrapper
         else:
@@ -103,7 +105,7 @@ def once(
             @wraps(view)
             def sync_wrapper(*arguments: Any, **names: Any) -> Any:
                 replay = enter(arguments)
-                return view(*arguments, **names) if replay is None else replay()
+                return view(*arguments, **names) if replay is None else replay
 
             decorated = sync_wrapper
         setattr(decorated, POLICY, policy)
@@ -147,13 +149,14 @@ def name_of(view: Callable[..., Any], method: str) -> Tuple[str, str]:
 
 
 def methods_of(view: Callable[..., Any]) -> List[str]:
-    """Returns the methods that a view accepts. A function doesn't reveal its methods, so its list is empty."""
+    """Returns the methods that ``@once`` covers in a view. A function doesn't reveal them, so its list is empty."""
     view_class = _class_of(view)
     if view_class is None:
         return []
     options = getattr(view, "view_initkwargs", None) or getattr(view, "initkwargs", {})
     allowed = options.get("http_method_names", getattr(view_class, "http_method_names", ()))
-    return [method.upper() for method in allowed if hasattr(view_class, _handler(view, method))]
+    accepted = [method.upper() for method in allowed if hasattr(view_class, _handler(view, method))]
+    return [method for method in accepted if policy_of(view, method) is not DEFAULT_POLICY]
 
 
 def _class_of(view: Callable[..., Any]) -> Any:

@@ -118,7 +118,16 @@ class IdempotencyMiddleware:
         if policy.is_repeatable and not uses_transaction:
             raise ImproperlyConfigured(NEEDS_TRANSACTION)
         try:
-            named = name_request(request, view, policy, names)
+            lock = policy.lock_name({**names, "request": request})
+        except Exception as error:
+            # A lock's function may fail on a request that a decorator will reject, such as an unsigned webhook.
+            is_deferred = callable(policy.lock) or isinstance(error, EmptyKey)
+            if not is_deferred or is_unavailable(error):
+                raise
+            setattr(request, KEY_ERROR, error)
+            return None
+        try:
+            named = name_request(request, view, policy, names, lock)
         except EmptyKey as error:
             setattr(request, KEY_ERROR, error)
             return None
@@ -134,10 +143,10 @@ class IdempotencyMiddleware:
         if work.early_response is None:
             setattr(request, WORK, work)
             return None
-        if not work.has_stored_response:
+        if work.stored_response is None:
             _discard_session(request)
             return pages.to_response(request, work.early_response)
-        replay = Replay(request, work.early_response, view, arguments, names)
+        replay = Replay(request, named, work.stored_response, work.early_response, view, arguments, names)
         setattr(request, REPLAY, replay)
         if policy is not DEFAULT_POLICY:
             return None

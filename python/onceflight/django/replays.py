@@ -13,15 +13,19 @@ from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
 from .._http.rules import REPLAYED, Answer
+from .._once import responses
+from .._once.naming import NamedRequest
+from .._once.records import StoredResponse
 from . import pages
+from .users import user_id_of
 
 REPLAY = "_onceflight_replay"
 """The request attribute that holds the `Replay`."""
 
 
 class Replay:
-    """A request whose key has a stored response. If that response belongs to another caller, ``answer`` is a
-    rejection.
+    """A request whose key has a stored response. If that response belongs to another caller, the request receives a
+    rejection instead.
     """
 
     is_permitted = False
@@ -30,12 +34,17 @@ class Replay:
     def __init__(
         self,
         request: HttpRequest,
+        named: NamedRequest,
+        stored: StoredResponse,
         answer: Answer,
         view: Callable[..., Any],
         arguments: Sequence[Any],
         names: Dict[str, Any],
     ) -> None:
+        """``answer`` is the replay or the rejection for the caller that the middleware has identified."""
         self._request, self._answer = request, answer
+        self._named = named
+        self._stored = stored
         self._view, self._arguments, self._names = view, arguments, names
         view_class = getattr(view, "cls", None)
         self._api_class: Any = view_class if hasattr(view_class, "check_permissions") else None
@@ -43,7 +52,10 @@ class Replay:
             _exempt_replays_from_throttles(self._api_class)
 
     def respond(self, *, has_checked_permissions: bool = False) -> HttpResponseBase:
-        """Returns the stored response, unless REST framework rejects the request."""
+        """Returns the stored response, unless it belongs to another user or REST framework rejects the request."""
+        # The user is read first, because REST framework's authentication replaces it.
+        if self._named.reader.user is None:
+            self._check_user()
         if self._api_class is not None and not has_checked_permissions:
             rejection = self._check_permissions()
             if rejection is not None:
@@ -62,6 +74,14 @@ class Replay:
             # customer would order again.
             keeps_response = REPLAYED in self._answer.headers or not 300 <= response.status_code < 400
         return response if keeps_response else pages.to_response(self._request, self._answer)
+
+    def _check_user(self) -> None:
+        """Decides again who may read the response, because a decorator may have set the user.
+
+        The answer itself is replaced, so that ``finish`` can't restore another user's response.
+        """
+        self._named.reader.user = user_id_of(getattr(self._request, "user", None)) or ""
+        self._answer = responses.replay(self._named, self._stored)
 
     def _check_permissions(self) -> Optional[HttpResponseBase]:
         """Runs the steps of REST framework's ``dispatch`` that precede the handler, and returns their rejection."""

@@ -23,13 +23,15 @@ from .._once.readers import Session
 from . import pages
 from .conf import options
 from .decorators import name_of
+from .users import user_id_of
 
 
-def name_request(request: HttpRequest, view: Callable[..., Any], policy: Policy, names: Any) -> Optional[NamedRequest]:
+def name_request(
+    request: HttpRequest, view: Callable[..., Any], policy: Policy, names: Any, lock: Optional[str]
+) -> Optional[NamedRequest]:
     """Returns None if the request has no key and needs none. Raises Refused and EmptyKey."""
     method, header = request.method or "", request.headers.get
     route, key, body = None, None, None
-    lock = policy.lock_name({**names, "request": request})
     if policy.key is not None:
         module, name = name_of(view, method)
         route = policy.route(name, {**names, "request": request}, module)
@@ -42,7 +44,7 @@ def name_request(request: HttpRequest, view: Callable[..., Any], policy: Policy,
         if not key and _may_have_field(request, policy, view_reads_body):
             body = _body(request, view_reads_body)
             key = body.fields.get(KEY_FIELD, key)
-        length = request.META.get("CONTENT_LENGTH") or "" if not is_form(request.content_type) else ""
+        length = "" if is_form(request.content_type) else request.META.get("CONTENT_LENGTH") or ""
         if not options().rules.check(policy.requirement, method, key, length, header):
             if lock is None:
                 return None
@@ -105,11 +107,10 @@ def _caller(request: HttpRequest, view: Callable[..., Any], key: Optional[str]) 
     user = getattr(request, "user", None)
     if not getattr(user, "is_authenticated", False):
         user = _user_of_rest_framework(request, view)
-    user_id = getattr(user, "pk", None) if getattr(user, "is_authenticated", False) else None
     session = getattr(request, "session", None)
     guest = "" if session is None else session.get(GUEST, "")
     session_name = guest or getattr(session, "session_key", None) or ""
-    return caller_of(None if user_id is None else str(user_id), session_name, request.headers.get, key, guest)
+    return caller_of(user_id_of(user), session_name, request.headers.get, key, guest)
 
 
 def _session(request: HttpRequest) -> Session:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Dict, Optional, Tuple
 
 from django.db import DatabaseError, connections, transaction
+from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
 from .._http.rules import HAS_BEGUN, KEEP, KEEP_HEADER, Answer, Verdict
@@ -15,6 +16,7 @@ from . import streams
 from .conf import database
 from .database import DjangoDatabase, records
 from .late_begin import LateBegin
+from .users import user_id_of
 
 WRITES = ("INSERT", "UPDATE", "DELETE")
 SESSIONS = "django_session"
@@ -37,6 +39,13 @@ class DjangoWork(Work):
                 self.fail(error)
                 raise
             self.enter()
+
+    def reach_view(self, request: HttpRequest) -> None:
+        """Records that the request has passed the decorators above ``@once``, which may have set its user."""
+        # A replay ends at the outermost of several wrappers, so only the user at that wrapper can be compared.
+        if not self.has_reached_view and self.request.initial_digest is not None:
+            self.request.reader.user = user_id_of(getattr(request, "user", None)) or ""
+        self.has_reached_view = True
 
     def finish(self, response: HttpResponseBase) -> None:
         """Commits the transaction and settles the record. Raises LeaseLost if another request has taken over."""

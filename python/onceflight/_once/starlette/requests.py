@@ -20,7 +20,7 @@ from ..callers import GUEST, caller_of
 from ..forms import FORM, KEY_FIELD, is_form
 from ..naming import Head, NamedRequest
 from ..options import Options
-from ..policy import READS, Policy, Route
+from ..policy import POLICY, READS, Policy, Route
 from ..readers import NO_SESSION, Session
 
 IDENTITIES = ("id", "pk", "identity", "username", "sub", "email", "name")
@@ -60,10 +60,13 @@ async def name_request(
 
 
 def methods_of(request: Request) -> List[str]:
-    """Returns the methods that the request's endpoint accepts on any of its routes."""
+    """Returns the methods that ``@once`` covers on any route of the request's endpoint."""
     endpoint = request.scope.get("endpoint")
     if isinstance(endpoint, type):  # An `HTTPEndpoint` has a method for each HTTP method.
-        return [method for method in METHODS if hasattr(endpoint, method.lower())]
+        accepted = [method for method in METHODS if hasattr(endpoint, method.lower())]
+        covered = [method for method in accepted if hasattr(getattr(endpoint, method.lower()), POLICY)]
+        # If a decorator hides ``@once``, nothing shows which methods have it.
+        return covered if "GET" in covered else accepted
     routes = [request.scope.get("route"), *_routes(request.scope["app"])]
     own_routes = [route for route in routes if getattr(route, "endpoint", None) == endpoint]
     return [method for route in own_routes for method in getattr(route, "methods", None) or ()]
