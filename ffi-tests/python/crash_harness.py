@@ -5,6 +5,7 @@ import http.client
 import importlib
 import os
 import random
+import re
 import signal
 import socket
 import sys
@@ -159,10 +160,16 @@ def wait_for_charge(file, size):
     until(lambda: file.stat().st_size > size, "a charge")
 
 
+def result_of(status, text):
+    problem = re.search(r"urn:onceflight:problem:([\w-]+)", text)
+    return problem[1] if problem else status
+
+
 def order_while_killing_workers(server, charges, order):
     """Calls ``order(number)`` twice concurrently for each order, and kills a random worker shortly after each charge.
 
-    Returns the final statuses of each order, and the number of charges for each.
+    Returns the final results of each order, and the number of charges for each. A result is a status, or the name of
+    the problem for a rejection.
     """
     rng, done = random.Random(SEED), threading.Event()
     charges.touch()
@@ -182,8 +189,8 @@ def order_while_killing_workers(server, charges, order):
     killer = Thread(kill)
     try:
         sent = {number: [Thread(order, number) for _ in range(2)] for number in range(1, ORDERS + 1)}
-        statuses = {number: [each.result()[0] for each in both] for number, both in sent.items()}
+        results = {number: {result_of(*each.result()) for each in both} for number, both in sent.items()}
     finally:
         done.set()
         killer.result()
-    return statuses, Counter(line.rsplit(" ", 2)[0] for line in charges.read_text().splitlines())
+    return results, Counter(line.rsplit(" ", 2)[0] for line in charges.read_text().splitlines())

@@ -28,15 +28,15 @@ class FastApi(ProcessCase):
 
         for number in range(1, crash_harness.ORDERS + 1):
             self.assertEqual(post("/orders", number, article="lamp"), (201, f'{{"order":{number}}}'))
-        statuses, charged = crash_harness.order_while_killing_workers(
+        results, charged = crash_harness.order_while_killing_workers(
             server, charges, lambda it: post(f"/orders/{it}/pay", it, card="4242")
         )
         with sqlite3.connect(database) as connection:
             paid = dict(connection.execute("SELECT id, receipt IS NOT NULL FROM orders"))
-        for number, codes in statuses.items():
+        for number, result in results.items():
             self.assertLessEqual(charged[f"order {number}"], 1)
             # Either the payment and its response were committed, or the order is blocked for an operator.
-            self.assertEqual(set(codes), {200} if paid[number] else {409}, f"order {number}")
+            self.assertEqual(result, {200} if paid[number] else {"outcome-unknown"}, f"order {number}")
 
 
 if __name__ == "__main__":

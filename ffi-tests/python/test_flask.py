@@ -53,13 +53,19 @@ class Flask(ProcessCase):
 
     def test_killed_workers_charge_each_order_at_most_once(self):
         server = self.serve(workers=4, bank_seconds="0.05", orders=crash_harness.ORDERS)
-        statuses, charged = crash_harness.order_while_killing_workers(server, self.charges, self.pay)
+
+        # A duplicate without the first request's key would take the lock of the paid order. If its worker were killed
+        # then, that lock would be blocked, as after any crash of a view that isn't repeatable.
+        def pay_with_key(number):
+            return self.pay(number, **{"Idempotency-Key": str(number)})
+
+        results, charged = crash_harness.order_while_killing_workers(server, self.charges, pay_with_key)
         paid = self.paid()
         self.assertEqual(len(paid), crash_harness.ORDERS)
-        for number, codes in statuses.items():
+        for number, result in results.items():
             self.assertLessEqual(charged[f"order {number}"], 1)
             # Either the payment and its response were committed, or the order is blocked for an operator.
-            self.assertEqual(set(codes), {302} if paid[number] else {409}, f"order {number}")
+            self.assertEqual(result, {302} if paid[number] else {"outcome-unknown"}, f"order {number}")
 
 
 if __name__ == "__main__":
