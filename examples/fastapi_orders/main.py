@@ -90,7 +90,8 @@ def charge_once(request: Request, order: Order, card: str) -> bank.Charge:
 @app.post("/orders/{order}/pay")
 @once(lock="order {order}", repeatable=True)
 def pay(order: int, payment: Payment, request: Request, user: CurrentUser, session: SessionDep) -> dict[str, Any]:
-    found = session.get(Order, order)
+    # `lock=` excludes only other views. The row lock also excludes a job that changes the order, except on SQLite.
+    found = session.get(Order, order, with_for_update=True, populate_existing=True)
     if found is None or found.customer != user:
         raise HTTPException(404)
     if found.receipt is None:

@@ -76,7 +76,8 @@ def charge_once(order: Order, card: str) -> bank.Charge:
 @app.post("/orders/<int:order>/pay")
 @once(lock="order {order}", repeatable=True)
 def pay(order: int) -> ResponseReturnValue:
-    found = db.get_or_404(Order, order)
+    # `lock=` excludes only other views. The row lock also excludes a job that changes the order, except on SQLite.
+    found = db.get_or_404(Order, order, with_for_update=True, populate_existing=True)
     if found.receipt is None:
         try:
             found.record(charge_once(found, request.form["card"]))

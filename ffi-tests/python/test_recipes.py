@@ -1,4 +1,4 @@
-"""Tests the programs in docs/guides for a nightly job, a webhook and a message consumer."""
+"""Tests the manual's programs for a nightly job, a webhook, a message consumer and a payment."""
 
 import contextlib
 import io
@@ -97,6 +97,41 @@ class ExampleBanks(unittest.TestCase):
             first = charge("4242", "good")
         self.assertEqual((charge("4242", "good"), bank.find("order 1"), bank.find("order 10")), (first, first, None))
         self.assertEqual(len(bank.CHARGES.read_text().splitlines()), 1)
+
+
+class StripeBank(unittest.TestCase):
+    """Runs the payment guide's module with a stand-in for Stripe's SDK."""
+
+    def setUp(self):
+        errors = {name: type(name, (Exception,), {}) for name in ("APIError", "CardError", "IdempotencyError")}
+        self.stripe, names = mock.Mock(**errors), {}
+        program = re.search(r"# stripe_bank.py\n(.*?)```", (ROOT / "docs" / "pay-once.md").read_text(), re.DOTALL)[1]
+        with mock.patch.dict("sys.modules", stripe=self.stripe), mock.patch.dict("os.environ", STRIPE_SECRET_KEY=""):
+            exec(program, names)
+        self.bank = SimpleNamespace(**names)
+
+    def charge(self, result):
+        self.stripe.PaymentIntent.create.side_effect = [result]
+        return self.bank.charge(mock.Mock(), "card", "key")
+
+    def test_only_stripes_own_500_ends_an_attempt(self):
+        for status, body, expected in (
+            (500, SimpleNamespace(type="api_error"), self.bank.Failed),
+            (409, SimpleNamespace(type="idempotency_error"), self.bank.KeyInUse),
+            (500, None, self.stripe.APIError),
+            (504, None, self.stripe.APIError),
+        ):
+            with self.subTest(status, body=body):
+                error = self.stripe.APIError()
+                error.http_status, error.error = status, body
+                self.assertRaises(expected, self.charge, error)
+
+    def test_a_replayed_success_has_to_be_looked_up(self):
+        intent = mock.Mock(id="pi_1", amount=2500, status="succeeded")
+        intent.last_response.headers = {}
+        self.assertEqual(self.charge(intent), ("pi_1", 2500))
+        intent.last_response.headers = {"Idempotent-Replayed": "true"}
+        self.assertRaises(self.bank.KeyReused, self.charge, intent)
 
 
 class NightlyJob(unittest.TestCase):

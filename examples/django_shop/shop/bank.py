@@ -25,7 +25,11 @@ class Declined(Exception):
 
 
 class Failed(Exception):
-    """The provider has responded with 500, and repeats that response for this key."""
+    """The provider has responded with 500, and repeats that response for this key.
+
+    An SDK may raise one class for this, for a key in use and for a gateway's timeout. Check the status, because only
+    the provider's own 500 means that the call has ended. docs/pay-once.md shows this for Stripe.
+    """
 
 
 class KeyReused(Exception):

@@ -34,7 +34,8 @@ def charge_once(request: HttpRequest, order: Order, card: str) -> bank.Charge:
 
 @once(lock="order {order}", repeatable=True)
 def pay(request: HttpRequest, order: int) -> HttpResponse:
-    found = get_object_or_404(Order, pk=order)
+    # `lock=` excludes only other views. The row lock also excludes a job that changes the order, except on SQLite.
+    found = get_object_or_404(Order.objects.select_for_update(), pk=order)
     if found.payments.exists():
         return redirect("order", order)
     form = CardForm(request.POST)
