@@ -25,7 +25,7 @@ pub(super) fn is_busy(error: &rusqlite::Error) -> bool {
 
 /// Returns whether a read transaction failed to upgrade because its snapshot is outdated.
 fn is_stale(error: &rusqlite::Error) -> bool {
-    error.sqlite_error().is_some_and(|error| error.extended_code == ffi::SQLITE_BUSY_SNAPSHOT)
+    error.sqlite_extended_error_code() == Some(ffi::SQLITE_BUSY_SNAPSHOT)
 }
 
 impl From<rusqlite::Error> for SqliteFault {
