@@ -65,9 +65,25 @@ if(MINGW AND NOT ONCEFLIGHT_RUST_TARGET AND CMAKE_SYSTEM_PROCESSOR MATCHES "^(AM
   set(ONCEFLIGHT_RUST_TARGET x86_64-pc-windows-gnu)
 endif()
 
+# CMake splits a command such as "ccache cc -O2" into its first word and the remaining arguments.
+# Cargo's linker has to be one executable, so it is the last word before the first option.
+string(STRIP "${CMAKE_C_COMPILER} ${CMAKE_C_COMPILER_ARG1}" c_command)
+separate_arguments(c_arguments NATIVE_COMMAND "${CMAKE_C_COMPILER_ARG1}")
+set(linker "${CMAKE_C_COMPILER}")
+foreach(argument IN LISTS c_arguments)
+  if(argument MATCHES "^-")
+    break()
+  endif()
+  set(linker "${argument}")
+endforeach()
+# Build scripts split CC at spaces, unless its whole value is the path of a program.
+if(CMAKE_C_COMPILER MATCHES " ")
+  set(c_command "${linker}")
+endif()
+
 set(cargo_dir "${PROJECT_BINARY_DIR}/cargo")
 set(built "${cargo_dir}")
-set(environment "CC=${CMAKE_C_COMPILER}")
+set(environment "CC=${c_command}")
 set(target_option "")
 set(binutils_prefix "")
 if(ONCEFLIGHT_RUST_TARGET)
@@ -75,8 +91,7 @@ if(ONCEFLIGHT_RUST_TARGET)
   set(target_option --target ${ONCEFLIGHT_RUST_TARGET})
   string(REPLACE "-" "_" triple "${ONCEFLIGHT_RUST_TARGET}")
   string(TOUPPER "${triple}" upper_triple)
-  set(environment
-    "CC_${triple}=${CMAKE_C_COMPILER}" "CARGO_TARGET_${upper_triple}_LINKER=${CMAKE_C_COMPILER}")
+  set(environment "CC_${triple}=${c_command}" "CARGO_TARGET_${upper_triple}_LINKER=${linker}")
   if(CMAKE_OBJCOPY MATCHES "^(.*-linux-[^/]*)objcopy$")
     set(binutils_prefix "${CMAKE_MATCH_1}")
   endif()
