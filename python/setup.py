@@ -62,6 +62,12 @@ def library(notices: Path) -> Path:
     return shared[0]
 
 
+def python_tags() -> str:
+    """Returns the tags of the supported interpreters and of the building one, sorted as PEP 425 requires."""
+    versions = {*VERSIONS, sys.version_info[1]}
+    return ".".join(sorted(f"cp3{version}" for version in versions))
+
+
 class Build(build_py):
     def run(self) -> None:
         super().run()
@@ -111,10 +117,11 @@ class PlatformWheel(bdist_wheel):
             system = system.replace("linux", "manylinux_%d_%d" % max(found))
         elif sys.platform == "darwin":  # Cargo builds for one architecture, even if Python is universal.
             system = super().get_tag()[2].replace("universal2", platform.machine())
-        return ".".join(f"cp3{version}" for version in VERSIONS), "none", system
+        return python_tags(), "none", system
 
 
 setup(
+    license="MIT OR Apache-2.0",
     distclass=Platform,
     cmdclass={"build_py": Build, "sdist": Source, "bdist_wheel": PlatformWheel},
 )

@@ -11,13 +11,14 @@ from pathlib import Path
 from capi import LIBRARY, PATIENCE, ROOT
 
 PROGRAM = """
-import asyncio, os, onceflight
+import asyncio, importlib.metadata, os, onceflight
 from onceflight import Table, _native
 
 assert "ONCEFLIGHT_LIBRARY" not in os.environ
 package = os.path.dirname(onceflight.__file__)
 assert _native._path.startswith(package), _native._path
 assert os.path.exists(os.path.join(package, "py.typed"))
+assert importlib.metadata.metadata("onceflight")["License"] == "MIT OR Apache-2.0"
 for folder in "_client", "_http", "_once/sqlalchemy", "_once/starlette":
     assert os.path.exists(os.path.join(package, folder, "__init__.py")), folder
 
@@ -31,6 +32,21 @@ with Table(completed_ttl=60) as table:
 print("works", onceflight.__version__)
 """
 
+# The program replaces setuptools, which may be missing, and which would not run on an unknown version of Python.
+TAGS_OF_A_NEWER_PYTHON = """
+import runpy, sys
+from unittest.mock import Mock, patch
+
+setuptools = Mock(Distribution=object, build_py=object, sdist=object, bdist_wheel=object)
+for module in "", ".command.build_py", ".command.sdist", ".command.bdist_wheel":
+    sys.modules["setuptools" + module] = setuptools
+runpy.run_path(sys.argv[1])
+command = setuptools.setup.call_args.kwargs["cmdclass"]["bdist_wheel"]()
+command.bdist_dir = "."
+with patch("sys.version_info", (3, 30, 0)):
+    print(command.get_tag()[0])
+"""
+
 
 class Wheel(unittest.TestCase):
     def test_it_installs_and_works(self):
@@ -42,7 +58,7 @@ class Wheel(unittest.TestCase):
                 dict(environment, ONCEFLIGHT_LIBRARY=LIBRARY, PYTHON=sys.executable),
             )
             (wheel,) = dist.iterdir()
-            versions = ".".join(f"cp3{version}" for version in range(9, 15))  # not PyPy's
+            versions = "cp310.cp311.cp312.cp313.cp314.cp39"  # sorted, and not PyPy's
             self.assertRegex(wheel.name, rf"^onceflight-[\d.]+-{versions}-none-(manylinux|linux|macosx)\w+\.whl$")
 
             bare = Path(folder) / "venv"
@@ -53,6 +69,12 @@ class Wheel(unittest.TestCase):
             self.check([python, "-m", "pip", "install", "-q", "--no-index", "--no-deps", wheel], environment)
             out = self.check([python, "-c", PROGRAM], environment, cwd=folder)
             self.assertEqual(out, "works 0.1.2\n")
+
+    def test_it_has_the_tag_of_the_interpreter_that_builds_it(self):
+        with tempfile.TemporaryDirectory() as folder:
+            command = [sys.executable, "-c", TAGS_OF_A_NEWER_PYTHON, str(ROOT / "python" / "setup.py")]
+            tags = self.check(command, os.environ, cwd=folder)
+        self.assertIn("cp330", tags.strip().split("."))
 
     def check(self, command, environment, **options):
         done = subprocess.run(
