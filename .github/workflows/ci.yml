@@ -15,9 +15,10 @@ defaults:
 jobs:
   linux:
     runs-on: ubuntu-24.04
-    # The test scripts install Debian's packages.
+    # The test scripts install Debian's packages. The version of Rust is pinned, because `make test` fails on any
+    # warning, and a new release adds lints.
     container:
-      image: rust:1-bookworm
+      image: rust:1.95.0-bookworm
       options: --init --privileged
     steps:
       - uses: actions/checkout@v5
