@@ -1,7 +1,8 @@
 //! The monotonic clock for leases, TTLs and deadlines.
 //!
-//! The clock cannot be set, and on Linux and macOS it keeps running while the machine is suspended.
-//! Under the model checker, it advances only when a model calls `advance`.
+//! The clock cannot be set and never steps back, so an earlier reading can be subtracted from a
+//! later one. On Linux and macOS it keeps running while the machine is suspended. Under the model
+//! checker, it advances only when a model calls `advance`.
 
 use std::time::Duration;
 
@@ -131,10 +132,16 @@ fn read(clock: libc::clockid_t) -> Timestamp {
 mod real {
     use super::{Timestamp, read};
 
-    /// On macOS, `Instant` uses `CLOCK_UPTIME_RAW`, which stops during sleep. `CLOCK_MONOTONIC`
-    /// keeps running there.
+    /// On macOS, this is the only precise clock that neither stops nor steps back. `Instant` uses
+    /// `CLOCK_UPTIME_RAW`, which stops during sleep, and `CLOCK_MONOTONIC` is computed from the
+    /// wall clock, so it can step back by microseconds.
+    #[cfg(target_vendor = "apple")]
+    const CLOCK: libc::clockid_t = libc::CLOCK_MONOTONIC_RAW;
+    #[cfg(not(target_vendor = "apple"))]
+    const CLOCK: libc::clockid_t = libc::CLOCK_MONOTONIC;
+
     pub(crate) fn now() -> Timestamp {
-        read(libc::CLOCK_MONOTONIC)
+        read(CLOCK)
     }
 
     pub(super) fn coarse_now() -> Timestamp {
@@ -162,6 +169,9 @@ mod real {
 /// Returns the nanoseconds since boot, on a monotonic clock shared by all processes. The clock
 /// includes the time spent suspended on Linux and macOS, but might not include it on other Unix
 /// systems. Windows uses the wall clock.
+///
+/// SQLite files store these readings, so each system has to keep its clock. Unlike [`now`], the
+/// clock can step back on macOS and Windows.
 #[cfg(feature = "sqlite")]
 pub(crate) fn uptime() -> u64 {
     #[cfg(target_os = "linux")]

@@ -56,7 +56,8 @@ mod loader {
     use std::ffi::{c_char, c_void};
 
     pub(super) fn pin(file: *const c_char) -> bool {
-        let flags = libc::RTLD_LAZY | libc::RTLD_NOLOAD | libc::RTLD_NODELETE;
+        // The default on macOS is `RTLD_GLOBAL`, which would expose the module's symbols to others.
+        let flags = libc::RTLD_LAZY | libc::RTLD_LOCAL | libc::RTLD_NOLOAD | libc::RTLD_NODELETE;
         // SAFETY: The module has called this library, so it is loaded and its name is valid.
         unsafe { file.is_null() || !libc::dlopen(file, flags).is_null() }
     }
