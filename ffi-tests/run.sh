@@ -216,6 +216,13 @@ headers() {
         "$root/include/onceflight-ffi.h"
 }
 
+common_names() {
+    local syntax="$warnings -I$root/include -fsyntax-only $here/c/common_names.c"
+    check "common names, C" $cc -std=c99 $syntax
+    check "common names, C++" $cxx -std=c++17 -x c++ $syntax
+    check "common names, C++ without exceptions" $cxx -std=c++17 -fno-exceptions -x c++ $syntax
+}
+
 # Compiles and runs the example at the top of a header, and compares its "// Output:" lines.
 header_example() { # STANDARD HEADER EXTENSION
     local source=$work/example.$3
@@ -234,14 +241,12 @@ exits_with() { "${@:2}"; (($? == $1)); }
 # dlclose unloads these plugins immediately unless the library has pinned them. The program exports its symbols, so
 # the loader may use its copy of a template in the plugins too.
 cpp_plugins() {
-    local visibility part
+    local visibility
     for visibility in hidden default; do
-        for part in PLUGIN CONSTRUCTOR; do
-            flags="$flags -D$part -fPIC -fvisibility=$visibility -fno-gnu-unique" compile c++17 "$here/cpp/plugin.cpp" &&
-                built $cxx -shared "$program.o" $shared -o "$work/$part.so"
-        done
-        flags="$flags -rdynamic" build c++17:shared "$here/cpp/plugin.cpp" &&
-            check "C++ objects, $visibility" "$program" "$work/PLUGIN.so" "$work/CONSTRUCTOR.so"
+        flags="$flags -DPLUGIN -fPIC -fvisibility=$visibility -fno-gnu-unique" compile c++17 "$here/cpp/plugin.cpp" &&
+            built $cxx -shared "$program.o" $shared -o "$work/prices.so" &&
+            flags="$flags -rdynamic" build c++17:shared "$here/cpp/plugin.cpp" &&
+            check "C++ objects, $visibility" "$program" "$work/prices.so"
     done
 }
 
@@ -270,5 +275,6 @@ if [[ $mode == @(|all) ]]; then
     build c++17:shared "$here/cpp/exit_timeout.cpp" && check "exit with a destructor that hangs" exits_with 3 "$program"
 fi
 [[ $mode != @(|all|musl|windows) ]] || static_plugin
+[[ $mode != @(|all|windows) ]] || common_names
 ((skipped == 0)) || echo "$skipped skipped"
 report

@@ -85,6 +85,9 @@
 /// - After `fork`, the parent's tables, queues and sessions return ONCEFLIGHT_E_FORKED in the
 ///   child, which must create its own.
 /// - The library has background threads, so it stays loaded after `dlclose`.
+/// - In a plugin's constructors and destructors, and in `DllMain`, only create or destroy an
+///   in-memory table. No thread can start while the loader holds its lock, so other calls can
+///   deadlock, or run work twice.
 ///
 /// Sections:
 ///
@@ -842,9 +845,8 @@ int32_t onceflight_abandon_with_object(const onceflight_table *table, onceflight
 /// Finds the plugin that contains this address, and keeps it loaded until the process exits, even
 /// after `dlclose`.
 ///
-/// onceflight_complete_object also keeps the plugin loaded, and needs the dynamic loader's lock to
-/// do so. The loader holds that lock while a plugin's constructor runs. If such a constructor may
-/// wait for your object, call this function before you begin the request, to avoid a deadlock.
+/// onceflight_complete_object does this for the plugin that contains `destroy`. Call this function
+/// if the object also needs the code of another plugin, such as its virtual functions.
 ///
 /// @retval ONCEFLIGHT_E_UNSUPPORTED The loader cannot keep the plugin loaded.
 int32_t onceflight_keep_loaded(const void *code);

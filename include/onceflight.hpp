@@ -48,6 +48,10 @@
 /// **Threads.** Table, Queue, Sessions and Response are thread-safe. A Lead may be used by one
 /// thread at a time. After `fork`, inherited objects fail with ONCEFLIGHT_E_FORKED in the child.
 ///
+/// **Plugins.** In a plugin's constructors and destructors, which include those of its global
+/// objects, and in `DllMain`, only create or destroy an in-memory Table. No thread can start while
+/// the loader holds its lock, so other calls can deadlock, or run work twice.
+///
 /// **Errors.** A call that fails throws onceflight::Error. With `-fno-exceptions` it returns an
 /// onceflight::Expected instead, but a constructor can only abort on failure, so prefer `create` in
 /// such builds.
@@ -82,6 +86,10 @@
 #include <vector>
 
 #include "onceflight.h"
+
+// Qt defines `forever` as a macro. The end of this header restores it.
+#pragma push_macro("forever")
+#undef forever
 
 // MSVC warns about attributes that it doesn't know.
 #ifdef __GNUC__
@@ -119,14 +127,19 @@ namespace onceflight {
 inline namespace without_exceptions {
 #endif
 
+// Friends are declared here, and named without the keyword `class`. Under Microsoft's lookup rules,
+// `friend class Queue` would refer to a program's global Queue if ours were not declared yet.
 class Answer;
 class Duration;
 class Error;
 class Lead;
 class Options;
 class Outcome;
+class Queue;
 class Ran;
 class Response;
+class Sessions;
+struct Event;
 struct Request;
 template <typename T>
 class Expected;
@@ -282,7 +295,7 @@ public:
     ~Table();
 
 private:
-    friend class Queue;
+    friend Queue;
     // Leads and queues share the handle, so that they may outlive the Table.
     using Handle = std::shared_ptr<onceflight_table>;
 
@@ -344,8 +357,8 @@ public:
     [[nodiscard]] std::uint64_t followers() const noexcept { return followers_; }
 
 private:
-    friend class Table;
-    friend class Sessions;
+    friend Table;
+    friend Sessions;
     Ran(Role role) noexcept : role_(role) {}
 
     Role role_;
@@ -456,8 +469,8 @@ public:
     }
 
 private:
-    friend class Table;
-    friend class Sessions;
+    friend Table;
+    friend Sessions;
     Answer(Ran ran, Body &&body) noexcept : Ran(ran), value_(std::move(body)) {}
     Answer(Ran ran, Response &&response) noexcept : Ran(ran), value_(std::move(response)) {}
     template <typename Produce>
@@ -488,7 +501,7 @@ public:
     [[nodiscard]] std::shared_ptr<const T> share() && noexcept { return std::move(value_); }
 
 private:
-    friend class Table;
+    friend Table;
     Result(Ran ran, std::shared_ptr<const T> value) : Ran(ran), value_(std::move(value)) {}
 
     std::shared_ptr<const T> value_;
@@ -611,7 +624,8 @@ private:
 
 using std::chrono::milliseconds;
 
-/// The duration that means "no limit".
+/// The duration that means "no limit". Where Qt's macro of the same name hides it, write
+/// `std::chrono::milliseconds::max()` instead.
 inline constexpr milliseconds forever = (milliseconds::max)();
 
 namespace detail {
@@ -841,7 +855,7 @@ public:
     [[nodiscard]] const onceflight_options *get() const noexcept { return handle_.get(); }
 
 private:
-    friend class Table;
+    friend Table;
     using Setter = std::int32_t (*)(onceflight_options *, std::uint64_t);
 
     Options &set(Setter setter, std::uint64_t value)
@@ -925,7 +939,7 @@ public:
     [[nodiscard]] Cached weight(std::size_t bytes) const noexcept { return {object_, ttl_ms_, bytes}; }
 
 private:
-    friend class Table;
+    friend Table;
     Cached(std::shared_ptr<const T> object, std::uint64_t ttl_ms, std::size_t weight) noexcept
         : object_(std::move(object)), ttl_ms_(ttl_ms), weight_(weight)
     {
@@ -1062,8 +1076,8 @@ public:
     }
 
 private:
-    friend class Table;
-    friend class Queue;
+    friend Table;
+    friend Queue;
     using Handle = std::shared_ptr<onceflight_table>;
 
     Lead(Handle table, onceflight_lead id) : table_(id == 0 ? nullptr : std::move(table)), id_(id) {}
@@ -1104,9 +1118,9 @@ public:
     [[nodiscard]] Response response() && noexcept { return std::move(response_); }
 
 private:
-    friend class Table;
-    friend class Queue;
-    friend struct Event;
+    friend Table;
+    friend Queue;
+    friend Event;
 
     Outcome(std::int32_t code, Lead lead, onceflight_response *response)
         : code_(code), lead_(std::move(lead)), response_(response)
@@ -1208,7 +1222,7 @@ public:
     [[nodiscard]] const onceflight_session_limits *get() const noexcept { return &raw_; }
 
 private:
-    friend class Sessions;
+    friend Sessions;
 
     SessionLimits &set(std::uint64_t onceflight_session_limits::*limit, std::uint64_t value) noexcept
     {
@@ -2257,6 +2271,7 @@ inline Fallible<onceflight_stats> Table::stats() const
 #undef ONCEFLIGHT_FAIL
 #undef ONCEFLIGHT_TRY
 #undef ONCEFLIGHT_LET
+#pragma pop_macro("forever")
 
 #endif // C++17
 #endif // ONCEFLIGHT_HPP

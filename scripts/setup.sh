@@ -25,6 +25,7 @@ else
     programs g++ make cmake pkg-config nm=binutils ld.lld=lld curl git faketime openssl unshare=util-linux psql=postgresql-client \
         redis-server redis-cli=redis-tools memcached mariadb=mariadb-client-core pgrep=procps
     need libmicrohttpd-dev pkg-config --exists libmicrohttpd
+    need libx11-dev test -e /usr/include/X11/Xlib.h
     need postgresql sh -c 'command -v initdb || ls /usr/lib/postgresql/*/bin/initdb'
     need pgbouncer test -x /usr/sbin/pgbouncer
     need libmariadb-dev pkg-config --exists libmariadb

@@ -1,9 +1,8 @@
-// Unloads plugins whose objects are cached in the program's table. The plugins are compiled with
-// PLUGIN or CONSTRUCTOR.
+// Unloads a plugin whose objects are cached in the program's table. The plugin is compiled with
+// PLUGIN.
 #include <atomic>
 #include <cstdlib>
 #include <string>
-#include <thread>
 
 #include "onceflight.hpp"
 
@@ -12,10 +11,6 @@ struct Price {
     virtual int cents() const = 0;
 };
 using AnyPrice = std::shared_ptr<const Price>;
-
-struct Config {
-    int version;
-};
 
 // Returns the program's table, whose address is in the environment.
 inline const onceflight::Table &shared_table()
@@ -46,19 +41,6 @@ extern "C" [[gnu::visibility("default")]] void offer(std::atomic<int> &alive, st
     returned = shared_table().run("plain", [&] { return Plain(&alive); }).share();
 }
 
-extern "C" [[gnu::visibility("default")]] void configure()
-{
-    (void)shared_table().run("config", [] {
-        while (shared_table().stats().waiting == 0)
-            std::this_thread::yield();
-        return Config{7};
-    });
-}
-
-#elif defined CONSTRUCTOR
-extern "C" [[gnu::visibility("default")]] const int version =
-    shared_table().run("config", [] { return Config{8}; })->version;
-
 #else
 #include <dlfcn.h>
 
@@ -66,7 +48,7 @@ extern "C" [[gnu::visibility("default")]] const int version =
 
 namespace {
 
-const char *prices, *constructor;
+const char *prices;
 
 bool is_loaded(const char *file)
 {
@@ -103,17 +85,6 @@ void plugin_that_shared_objects_stays_loaded()
     CHECK(alive == 0);
 }
 
-// The loader holds its lock while a plugin's constructors run, and this constructor waits for an object.
-void plugin_can_wait_in_its_constructors()
-{
-    void *plugin = dlopen(prices, RTLD_NOW | RTLD_LOCAL);
-    std::thread leader(function<void()>(plugin, "configure"));
-    while (shared_table().stats().in_flight == 0)
-        std::this_thread::yield();
-    CHECK(*function<const int>(dlopen(constructor, RTLD_NOW | RTLD_LOCAL), "version") == 7);
-    leader.join();
-}
-
 } // namespace
 
 int main(int, char **arguments)
@@ -121,8 +92,6 @@ int main(int, char **arguments)
     const onceflight::Table table(onceflight::Options().completed_ttl(std::chrono::hours::max()));
     setenv("TABLE", std::to_string(reinterpret_cast<std::uintptr_t>(&table)).c_str(), 1);
     prices = arguments[1];
-    constructor = arguments[2];
-    RUN(plugin_can_wait_in_its_constructors);
     RUN(plugin_that_shared_objects_stays_loaded);
     return check_done("plugin");
 }

@@ -114,9 +114,8 @@ pub unsafe extern "C" fn onceflight_abandon_with_object(
 /// Finds the plugin that contains this address, and keeps it loaded until the process exits, even
 /// after `dlclose`.
 ///
-/// onceflight_complete_object also keeps the plugin loaded, and needs the dynamic loader's lock to
-/// do so. The loader holds that lock while a plugin's constructor runs. If such a constructor may
-/// wait for your object, call this function before you begin the request, to avoid a deadlock.
+/// onceflight_complete_object does this for the plugin that contains `destroy`. Call this function
+/// if the object also needs the code of another plugin, such as its virtual functions.
 ///
 /// @retval ONCEFLIGHT_E_UNSUPPORTED The loader cannot keep the plugin loaded.
 #[unsafe(no_mangle)]

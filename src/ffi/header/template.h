@@ -85,6 +85,9 @@
 /// - After `fork`, the parent's tables, queues and sessions return ONCEFLIGHT_E_FORKED in the
 ///   child, which must create its own.
 /// - The library has background threads, so it stays loaded after `dlclose`.
+/// - In a plugin's constructors and destructors, and in `DllMain`, only create or destroy an
+///   in-memory table. No thread can start while the loader holds its lock, so other calls can
+///   deadlock, or run work twice.
 ///
 /// Sections:
 ///
