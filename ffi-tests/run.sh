@@ -257,6 +257,13 @@ static_plugin() {
         check "the static library" $runner "$work/host$exe" "$work/static.so"
 }
 
+static_objects_in_a_dll() {
+    flags="$flags -DPLUGIN" compile c++17 "$here/windows/static_objects.cpp" &&
+        built $cxx -shared "$program.o" $shared -o "$work/static_objects.dll" &&
+        build c++17:shared "$here/windows/static_objects.cpp" &&
+        check "exit with static tables in a DLL" prints destroyed $runner "$program"
+}
+
 for fault in $faults; do # A checker that misses these faults is not active.
     build c11:$linkage "$here/c/injected_faults.c" && check "injected $fault" finds "${fault#*:}" $runner "$program" "${fault%:*}"
 done
@@ -276,5 +283,6 @@ if [[ $mode == @(|all) ]]; then
 fi
 [[ $mode != @(|all|musl|windows) ]] || static_plugin
 [[ $mode != @(|all|windows) ]] || common_names
+[[ $mode != windows ]] || static_objects_in_a_dll
 ((skipped == 0)) || echo "$skipped skipped"
 report

@@ -7,7 +7,7 @@ use super::backend::{Batch, Outcomes, Table};
 use super::code::{
     CallFailure, ONCEFLIGHT_BYPASS, ONCEFLIGHT_E_CANCELLED, ONCEFLIGHT_E_TOO_LARGE,
     ONCEFLIGHT_LEAD, ONCEFLIGHT_OK, ONCEFLIGHT_PENDING, ONCEFLIGHT_REPLAYED, ONCEFLIGHT_SHARED,
-    entry,
+    cleanup_entry, entry,
 };
 use super::key::{bytes, onceflight_slice};
 use super::out::Out;
@@ -207,7 +207,7 @@ pub unsafe extern "C" fn onceflight_batch_outcome(
 /// Abandons a batch's unsettled leads, and frees the batch.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_batch_free(batch: *mut onceflight_batch) {
-    entry(|| {
+    cleanup_entry(|| {
         if !batch.is_null() {
             // SAFETY: the box came from `onceflight_batch_new`, and the caller transfers it.
             let mut batch = unsafe { Box::from_raw(batch) };

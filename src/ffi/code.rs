@@ -7,7 +7,7 @@ use std::ffi::{CStr, c_char};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::error::{Error, ErrorKind};
-use crate::platform::{dylib, sanitizer};
+use crate::platform::{dylib, exit, sanitizer};
 
 /// The call succeeded.
 pub const ONCEFLIGHT_OK: i32 = 0;
@@ -206,6 +206,14 @@ pub(super) fn entry(call: impl FnOnce() -> Result<i32, CallFailure>) -> i32 {
     let code = catch(call);
     sanitizer::acquire();
     code
+}
+
+/// Like [`entry`], for a function that destructors call to close or free something.
+///
+/// The body is skipped once the exit has terminated the other threads. It could otherwise wait
+/// forever for one of them, or for a lock that one of them held.
+pub(super) fn cleanup_entry(call: impl FnOnce() -> Result<i32, CallFailure>) -> i32 {
+    if exit::has_terminated_threads() { ONCEFLIGHT_OK } else { entry(call) }
 }
 
 #[inline(always)]

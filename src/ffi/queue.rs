@@ -22,7 +22,7 @@ use super::backend::{EventFollower, Table};
 use super::begin::{BeginOutParams, outcome};
 use super::code::{
     CallFailure, ONCEFLIGHT_E_CLOSED, ONCEFLIGHT_E_TIMEOUT, ONCEFLIGHT_OK, ONCEFLIGHT_PENDING,
-    entry, prepare_process,
+    cleanup_entry, entry, prepare_process,
 };
 use super::options::duration;
 use super::out::Out;
@@ -395,7 +395,7 @@ pub unsafe extern "C" fn onceflight_queue_leave(queue: *const onceflight_queue, 
 /// ONCEFLIGHT_E_CLOSED.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_queue_free(queue: *mut onceflight_queue) {
-    entry(|| {
+    cleanup_entry(|| {
         if queue.is_null() {
             return Ok(ONCEFLIGHT_OK);
         }

@@ -4,7 +4,7 @@ use std::ptr::NonNull;
 use std::time::Duration;
 
 use super::backend::{Backend, BackendRef, Table};
-use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
+use super::code::{CallFailure, ONCEFLIGHT_OK, cleanup_entry, entry};
 use super::key::bytes;
 use super::options::{ONCEFLIGHT_DEFAULT, duration};
 use super::out::Out;
@@ -157,8 +157,11 @@ pub unsafe extern "C" fn onceflight_abandon(
     table: *const onceflight_table,
     lead: onceflight_lead,
 ) -> i32 {
-    // SAFETY: the caller's table is valid during this call.
-    unsafe { with_backend(table, |backend| backend.settle(lead, Settle::Abandon)) }
+    cleanup_entry(|| {
+        // SAFETY: the caller's table is valid during this call.
+        unsafe { table_ref(table) }?.backend().settle(lead, Settle::Abandon)?;
+        Ok(ONCEFLIGHT_OK)
+    })
 }
 
 /// Like onceflight_cancel, but gives the followers in this process a response, such as an error

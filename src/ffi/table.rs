@@ -3,7 +3,7 @@
 use std::ffi::c_char;
 
 use super::backend::{BackendRef, Table};
-use super::code::{CallFailure, ONCEFLIGHT_OK, entry, prepare_process};
+use super::code::{CallFailure, ONCEFLIGHT_OK, cleanup_entry, entry, prepare_process};
 use super::key::text;
 use super::options::onceflight_options;
 use super::out::Out;
@@ -86,7 +86,7 @@ unsafe fn open<'a>(
 /// lead or another table uses the file.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_table_close(table: *const onceflight_table) -> i32 {
-    entry(|| {
+    cleanup_entry(|| {
         // SAFETY: the caller's table is valid during this call.
         let table = unsafe { table_ref(table) }?;
         table.check_fork()?;
@@ -105,7 +105,7 @@ pub unsafe extern "C" fn onceflight_table_close_wait(
     table: *const onceflight_table,
     timeout_ms: u64,
 ) -> i32 {
-    entry(|| {
+    cleanup_entry(|| {
         // SAFETY: the caller's table is valid during this call.
         let table = unsafe { table_ref(table) }?;
         table.check_fork()?;
@@ -123,7 +123,7 @@ pub unsafe extern "C" fn onceflight_table_close_wait(
 /// ONCEFLIGHT_E_CLOSED. An SQLite file is closed on return, unless another table uses the file.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_table_free(table: *mut onceflight_table) {
-    entry(|| {
+    cleanup_entry(|| {
         if !table.is_null() {
             // SAFETY: the box came from `onceflight_table_new`, and the caller transfers it.
             // Blocked threads and pending events have their own `Arc` of the table's state.

@@ -6,7 +6,7 @@
 pub(crate) mod clock;
 #[cfg(feature = "capi-core")]
 pub(crate) mod dylib;
-mod exit;
+pub(crate) mod exit;
 #[cfg(feature = "sqlite")]
 pub(crate) mod file;
 pub(crate) mod fork;

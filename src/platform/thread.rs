@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::num::NonZero;
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use crate::platform::fork;
+use crate::platform::{exit, fork};
 
 struct Registry {
     free: BTreeSet<u32>,
@@ -102,7 +102,7 @@ impl Drop for NumberGuard {
     fn drop(&mut self) {
         let _ = IDS.try_with(|own| own.number.set(EXITING));
         let (generation, number) = split(self.0.get());
-        if generation == fork::generation() {
+        if generation == fork::generation() && !exit::has_terminated_threads() {
             with_registry(|registry| registry.release(number));
         }
     }
