@@ -20,6 +20,7 @@ rejects_the_command() {
 
 step_rust() {
     cargo test "${rust_options[@]}" --test table &&
+        cargo test --locked --release --features sqlite --test store sqlite_transactions:: &&
         check "the command is rejected" rejects_the_command
 }
 

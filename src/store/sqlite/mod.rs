@@ -149,6 +149,14 @@ fn looks_like_url(path: &str) -> bool {
     path.starts_with("//") || path.trim_start_matches(VERBATIM).contains('?')
 }
 
+/// Returns whether the path that SQLite reports for a connection names the file at `canonical`.
+///
+/// On Unix, SQLite reports the canonical path, so the comparison needs no system call. On Windows,
+/// it keeps the caller's spelling, such as `c:\keys.db` for `\\?\C:\keys.db`.
+fn resolves_to(path: &Path, canonical: &Path) -> bool {
+    path == canonical || path.canonicalize().is_ok_and(|resolved| resolved == canonical)
+}
+
 impl SqliteStore {
     /// Opens `sqlite:PATH`, and creates the file and its tables if they don't exist. PATH is used
     /// literally. A relative path is resolved against the current working directory.
@@ -325,7 +333,7 @@ impl SqliteStore {
     ) -> Result<T, Error> {
         self.file.readers.check_fork()?;
         let info = &self.file.info;
-        if transaction.path().is_none_or(|path| Path::new(path) != info.path) {
+        if !transaction.path().is_some_and(|path| resolves_to(Path::new(path), &info.path)) {
             let detail = format!(
                 "the transaction is on a file other than {}; begin it on a connection to that file",
                 info.path.display()
