@@ -17,6 +17,7 @@ use crate::support::{
 };
 
 pub struct Setup {
+    pub layer: CoalesceLayer,
     pub service: CoalesceService<Backend>,
     pub calls: Calls,
     steps: UnboundedReceiver<Step>,
@@ -32,7 +33,7 @@ impl Setup {
         let (backend, calls) = Backend::new();
         let (sender, steps) = unbounded_channel();
         let layer = layer.observe(move |step, _| sender.send(step).unwrap_or(()));
-        Self { service: layer.layer(backend), calls, steps }
+        Self { service: layer.layer(backend), layer, calls, steps }
     }
 
     /// Sends a request, and asserts that its first step is `step`.
@@ -450,29 +451,6 @@ fn one_follower_sends_after_the_timeout() {
             assert!(setup.calls.is_empty());
         });
     }
-}
-
-/// Otherwise the fetch would be cancelled with its last reader, and start again from the beginning.
-#[test]
-fn last_reader_keeps_waiting_after_its_timeout() {
-    let (over, is_over) = tokio::sync::watch::channel(false);
-    let timeout_future = move || {
-        let mut is_over = is_over.clone();
-        async move { drop(is_over.wait_for(|&it| it).await) }
-    };
-    let mut setup = Setup::new(|layer| layer.patience(timeout_future));
-    run(async {
-        let mut all = send_identical(&mut setup, 2).await;
-        let call = setup.calls.next().await;
-        let first = all.remove(0);
-        first.abort();
-        assert!(first.await.is_err());
-        over.send(true).unwrap();
-        tokio::task::yield_now().await;
-        call.respond(200, &[], "hello");
-        assert_eq!(read(all.remove(0)).await.text, "hello");
-        assert!(setup.calls.is_empty());
-    });
 }
 
 #[test]

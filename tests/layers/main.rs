@@ -12,7 +12,9 @@ mod coalesce;
 #[allow(dead_code, reason = "shared")]
 mod flaky;
 mod grpc;
+mod hangs;
 mod keys;
+mod logs;
 mod nested_router;
 mod pages;
 mod readers;

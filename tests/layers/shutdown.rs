@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::LocalSet;
 
 use crate::keys::memory;
+use crate::logs::Log;
 use crate::support::MAX_WAIT;
 
 /// The timeout of `finished`.
@@ -212,29 +213,12 @@ fn finished_waits_for_orders_of_disconnected_clients() {
     }
 }
 
-/// A logger that collects all messages.
-struct Logger;
-static LOG: Mutex<String> = Mutex::new(String::new());
-
-impl log::Log for Logger {
-    fn enabled(&self, _: &log::Metadata<'_>) -> bool {
-        true
-    }
-
-    fn log(&self, record: &log::Record<'_>) {
-        *LOG.lock().unwrap() += &record.args().to_string();
-    }
-
-    fn flush(&self) {}
-}
-
 /// This holds with the default options too. The log names the call that the program lacks.
 #[test]
 fn order_cancelled_by_shutdown_is_not_repeated() {
     let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
-    log::set_logger(&Logger).unwrap();
-    log::set_max_level(log::LevelFilter::Warn);
     for (flavor, has_state) in ALL.iter().flat_map(|flavor| [(*flavor, false), (*flavor, true)]) {
+        let log = Log::start();
         let shop = Shop { waits: false, writes: false, ..Shop::new(flavor, has_state) };
         let took = shop.run(|address, begun| order_and_disconnect(address, begun, &PATHS));
         assert!(took < LIMIT, "{flavor:?}, {has_state}: {took:?}");
@@ -243,8 +227,7 @@ fn order_cancelled_by_shutdown_is_not_repeated() {
             assert!(response.contains("outcome-unknown"), "{flavor:?}, {has_state}: {response}");
         }
         assert_eq!(shop.count(), (3, 0), "{flavor:?}, {has_state}");
-        let logged = std::mem::take(&mut *LOG.lock().unwrap());
-        assert!(logged.contains("await onceflight::layers::finished()"), "{logged}");
+        assert!(!log.lines_with("await onceflight::layers::finished()").is_empty());
     }
 }
 

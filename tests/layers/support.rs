@@ -181,6 +181,11 @@ impl Call {
         drop(self.answer);
     }
 
+    /// Returns whether the layer has dropped the request's future.
+    pub fn is_cancelled(&self) -> bool {
+        self.answer.is_closed()
+    }
+
     /// Waits until the layer has dropped the request's future.
     pub async fn cancelled(&mut self) {
         self.answer.closed().await;

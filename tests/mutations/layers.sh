@@ -41,10 +41,18 @@ mutate shared-ignored visitors::ignored_names_are_compared_unless_the_response_i
 mutate shared-key visitors::public_path_overrides_only_no_store_and_no_cache coalesce/search.rs \
     's/self\.has_key \|= names_key/self.has_key &= names_key/'
 mutate shared-form visitors::page_with_a_key_goes_only_to_its_sender coalesce/dispatch.rs 's/if page == Page::WithoutKey/if true/'
-mutate stream-stampede coalesce::one_follower_sends_after_the_timeout coalesce/dispatch.rs 's/\.await else \{ continue \}/.await else { break }/'
+mutate stream-stampede coalesce::one_follower_sends_after_the_timeout coalesce/dispatch.rs \
+    's/(replace_overdue\(&key, &fetch\);\s+)continue;/$1break;/'
+mutate stuck-page hangs::reads_recover_although_no_client_waits_a_whole_period coalesce/dispatch.rs \
+    's/has_elapsed \|\| is_overdue/has_elapsed || false && is_overdue/'
+mutate stuck-slow-page hangs::slow_page_completes_for_impatient_clients coalesce/dispatch.rs \
+    's/if self\.position\(&fetch\)\.is_none\(\)/if false/'
+mutate stuck-before-a-write hangs::read_after_a_write_joins_no_overdue_fetch coalesce/dispatch.rs \
+    's/&& !self\.follows_write_since\(&fetch\)//'
+mutate stuck-write hangs::coalesced_write_counts_only_its_own_wait coalesce/dispatch.rs \
+    's/let has_timed_out = if self\.compared\.reads/let has_timed_out = if true/'
 mutate shared-stale window::a_response_is_replayed_as_long_as_it_is_fresh coalesce/sharing.rs 's/lifetime\.saturating_sub\(age\)/lifetime/'
-mutate stream-last coalesce::last_reader_keeps_waiting_after_its_timeout coalesce/dispatch.rs \
-    's/if !self\.readers\.last\(\)\.is_some_and\(FetchReader::is_last\)/if true/'
+mutate stream-last hangs::last_reader_is_forwarded_unless_it_is_a_write coalesce/dispatch.rs 's/ && !reader\.is_last\(\)//'
 mutate stream-locked readers::leaving_reader_drops_its_waker_outside_the_lock coalesce/buffer.rs \
     's/self\.dropped\.waker = removed\.waker\.take\(\);/drop(removed.waker.take());/'
 mutate stream-ended readers::no_reader_depends_on_another coalesce/reader.rs \

@@ -16,14 +16,15 @@ use bytes::Bytes;
 
 use super::explain::{self, Leader};
 use super::fetch::{Fetch, HeadOutcome, InnerError, InnerFuture, SentRequest};
-use super::identity::{Aspects, ComparableRequest, Identity};
+use super::identity::{Aspects, ComparableRequest, FetchKey, Identity};
 use super::invalidation::read_tags;
 use super::miss::{Miss, Next, PastMisses};
-use super::pages;
+use super::overdue::{MAX_FETCHES, is_overdue};
 use super::reader::FetchReader;
 use super::registry::Registry;
 use super::search::Page;
 use super::sharing::{CacheMetadata, RequestFacts, Sharing, conflicts};
+use super::{long_waits, pages};
 use crate::layers::background::with_cancellation;
 use crate::layers::body::{Boxed, Collected, read_limited};
 use crate::layers::inner::Inner;
@@ -31,10 +32,6 @@ use crate::layers::memory::Reservation;
 use crate::layers::{Body, HttpBody, Step, Task, original_uri};
 use crate::platform::clock;
 use crate::table::{Begin, Role};
-
-/// Maximum number of slow fetches that a request waits for at once. The request stays with the
-/// first fetch that it joined and with the most recent ones.
-const MAX_FETCHES: usize = 3;
 
 type ResponseResult<R, E> = Result<Response<Body<R>>, E>;
 
@@ -101,6 +98,7 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
         let key = waiter.compared.key(waiter.aspects, waiter.changes);
         let fetch = match registry.table.begin_async(&key).await {
             Ok(Begin::Lead(lead)) => {
+                waiter.join_overdue(&key);
                 registry.settings.observer.notify(Step::Leads, &head);
                 let reader = waiter.send(inner, *head, body());
                 // The table's value is the fetch itself, so other requests can join immediately.
@@ -110,6 +108,7 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
             Ok(Begin::Shared(fetch) | Begin::Replayed(fetch)) => fetch,
             Ok(Begin::Bypass) | Err(_) => break,
         };
+        waiter.join_overdue(&key);
         let Some(reader) = waiter.join(&fetch, &head) else {
             registry.forget(&key, &fetch);
             continue;
@@ -117,7 +116,14 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
         let cached = fetch.cached();
         let step = if cached.is_some() { Step::Replays } else { Step::Waits };
         registry.settings.observer.notify(step, &head);
-        let Some((reader, outcome)) = waiter.wait(reader).await else { continue };
+        let Some((reader, outcome)) = waiter.wait(reader).await else {
+            explain::log_reason(
+                &head,
+                format_args!("it timed out waiting for the request in flight"),
+            );
+            waiter.replace_overdue(&key, &fetch);
+            continue;
+        };
         let cached = cached.filter(|_| Arc::ptr_eq(reader.fetch(), &fetch));
         let conflicts = waiter.conflicts(reader.fetch(), &outcome);
         let miss = match outcome {
@@ -213,16 +219,11 @@ impl<'s> Waiter<'s> {
 
     /// Joins a fetch. Returns `None` if this request can't use the fetch, in which case a new fetch
     /// must replace it.
-    fn join(&self, fetch: &Arc<Fetch>, head: &Parts) -> Option<FetchReader> {
-        if self.readers.iter().any(|reader| Arc::ptr_eq(reader.fetch(), fetch)) {
-            explain::log_reason(
-                head,
-                format_args!("it timed out waiting for the request in flight"),
-            );
-            return None;
+    fn join(&mut self, fetch: &Arc<Fetch>, head: &Parts) -> Option<FetchReader> {
+        if let Some(at) = self.position(fetch) {
+            return Some(self.readers.remove(at));
         }
-        let is_older = fetch.sent.writes_before < self.writes_before;
-        if is_older && !fetch.cached().is_some_and(|it| it.has_lifetime) {
+        if self.follows_write_since(fetch) && !fetch.cached().is_some_and(|it| it.has_lifetime) {
             explain::log_reason(
                 head,
                 format_args!("a write has succeeded since the request in flight began"),
@@ -232,31 +233,80 @@ impl<'s> Waiter<'s> {
         FetchReader::join(self.registry, fetch)
     }
 
-    /// Waits for the first outcome of any joined fetch. Returns `None` on timeout.
-    async fn wait(&mut self, reader: FetchReader) -> Option<(FetchReader, HeadOutcome)> {
+    /// Joins the overdue fetches of a key, which may still respond before a newer fetch does.
+    fn join_overdue(&mut self, key: &FetchKey) {
+        for fetch in self.registry.overdue.get(key) {
+            if self.position(&fetch).is_none()
+                && !self.follows_write_since(&fetch)
+                && let Some(reader) = FetchReader::join(self.registry, &fetch)
+            {
+                self.add_reader(reader);
+            }
+        }
+    }
+
+    /// Returns whether a write succeeded between the start of a fetch and this request's arrival.
+    fn follows_write_since(&self, fetch: &Fetch) -> bool {
+        fetch.sent.writes_before < self.writes_before
+    }
+
+    fn position(&self, fetch: &Arc<Fetch>) -> Option<usize> {
+        self.readers.iter().position(|reader| Arc::ptr_eq(reader.fetch(), fetch))
+    }
+
+    fn add_reader(&mut self, reader: FetchReader) {
         if self.readers.len() == MAX_FETCHES {
             self.readers.remove(1);
         }
         self.readers.push(reader);
-        let mut timeout = self.registry.settings.wait_timeout.as_ref().map(|sleep| sleep());
-        let outcome = poll_fn(|cx| {
-            if let Poll::Ready(outcome) = self.poll_fetches(cx) {
-                return Poll::Ready(Some(outcome));
-            }
-            let has_elapsed = |sleep: &mut Task| sleep.as_mut().poll(cx).is_ready();
-            if timeout.as_mut().is_some_and(has_elapsed) {
-                timeout = None;
-                // If no other reader of the fetch remains, this request keeps waiting as if it were
-                // the sender.
-                if !self.readers.last().is_some_and(FetchReader::is_last) {
-                    return Poll::Ready(None);
-                }
-            }
-            Poll::Pending
+    }
+
+    /// Waits for the first outcome of any joined fetch. Returns `None` if the wait for `reader`
+    /// times out.
+    async fn wait(&mut self, reader: FetchReader) -> Option<(FetchReader, HeadOutcome)> {
+        if reader.fetch().is_awaiting_head() {
+            long_waits::watch(self.registry, reader.fetch());
+        }
+        self.add_reader(reader);
+        let mut own_timeout = self.registry.settings.wait_timeout.as_ref().map(|sleep| sleep());
+        let outcome = poll_fn(|cx| match self.poll_fetches(cx) {
+            Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
+            Poll::Pending => self.poll_timeout(&mut own_timeout, cx).map(|()| None),
         });
-        let outcome = outcome.await?;
-        self.readers.clear();
-        Some(outcome)
+        let (reader, outcome) = outcome.await?;
+        // After a failure, the other fetches may still respond. They could be cancelled if this
+        // request left them.
+        if outcome.headers().is_some() {
+            self.readers.clear();
+        }
+        Some((reader, outcome))
+    }
+
+    /// Polls the timeout for the most recently joined fetch.
+    fn poll_timeout(&self, own_timeout: &mut Option<Task>, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(sleep) = &self.registry.settings.wait_timeout else { return Poll::Pending };
+        let reader = self.readers.last().expect("the request has joined a fetch");
+        let has_elapsed = own_timeout.take_if(|own| own.as_mut().poll(cx).is_ready()).is_some();
+        let has_timed_out = if self.compared.reads {
+            // A read needs its own timeout only if the fetch's timeout belongs to a runtime that no
+            // longer runs.
+            has_elapsed || is_overdue(reader.fetch(), sleep)
+        } else {
+            // If no other reader of the fetch remains, a write keeps waiting as if it were the
+            // sender, so that it isn't executed again.
+            has_elapsed && !reader.is_last()
+        };
+        if has_timed_out { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// Makes way for a new fetch after the wait for `fetch` has timed out.
+    fn replace_overdue(&self, key: &FetchKey, fetch: &Arc<Fetch>) {
+        // The new fetch may respond before the timer for the log has fired.
+        long_waits::log_if_due(self.registry, fetch);
+        if self.compared.reads {
+            self.registry.overdue.insert(fetch);
+        }
+        self.registry.forget(key, fetch);
     }
 
     fn poll_fetches(&mut self, cx: &mut Context<'_>) -> Poll<(FetchReader, HeadOutcome)> {

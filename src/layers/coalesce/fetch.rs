@@ -20,6 +20,8 @@ use ::http::{HeaderMap, Response, response};
 
 use super::buffer::{Buffer, SENDER};
 use super::identity::{ComparableRequest, FetchKey, Identity};
+use super::long_waits::LogDeadline;
+use super::overdue::FetchTimeout;
 use super::search::Search;
 use super::sharing::{CacheMetadata, RequestFacts, Sharing};
 use crate::layers::body::Boxed;
@@ -40,6 +42,8 @@ pub(super) struct Fetch {
     pub sharing: OnceLock<Sharing>,
     /// The search for an idempotency key in the page, once a reader has started it.
     pub search: Mutex<Option<Box<Search>>>,
+    pub timeout: FetchTimeout,
+    pub log_deadline: LogDeadline,
     state: Mutex<State>,
 }
 
@@ -133,7 +137,14 @@ impl Fetch {
             was_woken: false,
             for_sender: None,
         };
-        Self { sent, sharing: OnceLock::new(), search: Mutex::new(None), state: Mutex::new(state) }
+        Self {
+            sent,
+            sharing: OnceLock::new(),
+            search: Mutex::new(None),
+            timeout: FetchTimeout::default(),
+            log_deadline: LogDeadline::default(),
+            state: Mutex::new(state),
+        }
     }
 
     /// Adds a cursor for another reader. Returns `None` if the fetch can no longer be joined.
@@ -153,6 +164,15 @@ impl Fetch {
 
     pub fn is_awaiting_head(&self) -> bool {
         matches!(self.lock().stage, Stage::AwaitingHead(_))
+    }
+
+    /// Returns how many readers other than the sender wait for the head.
+    pub fn waiting_followers(&self) -> usize {
+        let state = self.lock();
+        if !matches!(state.stage, Stage::AwaitingHead(_)) {
+            return 0;
+        }
+        state.buffer.reader_count - usize::from(state.buffer.has_sender())
     }
 
     /// Returns the cache metadata if the response is complete and cached.

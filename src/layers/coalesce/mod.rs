@@ -1,8 +1,8 @@
 //! Coalesces requests that have no idempotency key.
 //!
 //! A *fetch* is one request to the inner service. The request that started the fetch is its
-//! *sender*. The sender and the requests that have joined the fetch are its *readers*. A request
-//! takes these steps:
+//! *sender*, and the requests that have joined it are its *followers*. Both are its *readers*. A
+//! request takes these steps:
 //!
 //! | step | file | action |
 //! |-|-|-|
@@ -14,7 +14,7 @@
 //!
 //! `hints.rs` remembers the results of step 4, so that later requests avoid useless waits.
 //! `writes.rs` and `invalidation.rs` keep requests from joining a fetch that started before a
-//! write.
+//! write. `overdue.rs` replaces a fetch that hangs, and `long_waits.rs` logs it.
 //!
 //! | term | meaning |
 //! |-|-|
@@ -38,7 +38,7 @@
 //!
 //! | the response | `Miss` | the request |
 //! |-|-|-|
-//! | hasn't arrived within `patience` | | retries, and also keeps waiting for this fetch. It takes the first response that it is allowed to get. If it is the only remaining reader, it waits without retrying |
+//! | hasn't arrived within `patience` | | retries, and also keeps waiting for this fetch. It takes the first response that it is allowed to get. For a read, the time counts from the fetch's first follower. A write counts its own time, and waits without retrying if it is the only remaining reader |
 //! | is an error or exceeds the memory limit, and its sender was cancelled | | gets the response or error if it is the reader that polled the inner service (`FetchReader::deliver_unshared`) |
 //! | exceeds the memory limit | `OutOfMemory` | bypasses |
 //! | depends on an aspect in which the request differs from the sender | `Differs` | retries with a key that includes the response's aspects |
@@ -65,7 +65,9 @@ mod fetch;
 mod hints;
 mod identity;
 mod invalidation;
+mod long_waits;
 mod miss;
+mod overdue;
 mod pages;
 mod reader;
 mod registry;
@@ -112,12 +114,16 @@ use writes::Write;
 ///
 /// Clones of the layer and all their services coalesce with each other, even across runtimes.
 ///
+/// **Put this layer outside your session layer**, so that it sees `Set-Cookie`. Otherwise two new
+/// visitors can get one session. See [the order of layers](super#the-order-of-layers).
+///
 /// | option | default |
 /// |-|-|
 /// | [`identity`](Self::identity) | method, URL, body and headers, as far as the response depends on them |
 /// | [`window`](Self::window) | 0: a response is shared with waiting requests, and not cached |
 /// | [`apart`](Self::apart) | 10 minutes |
 /// | [`patience`](Self::patience) | no timeout |
+/// | [`log_wait_after`](Self::log_wait_after) | 30 s |
 /// | [`max_in_flight`](Self::max_in_flight) | 65,536 |
 /// | [`max_body`](Self::max_body), [`memory`](Self::memory) | 16 MiB, 1 GiB |
 ///
@@ -125,8 +131,10 @@ use writes::Write;
 /// use axum::Router;
 /// use axum::routing::get;
 /// use onceflight::layers::CoalesceLayer;
+/// use std::time::Duration;
 ///
-/// let app: Router = Router::new().route("/report", get(|| async { "42 pages" })).layer(CoalesceLayer::new());
+/// let reads = CoalesceLayer::new().patience(|| tokio::time::sleep(Duration::from_secs(30)));
+/// let app: Router = Router::new().route("/report", get(|| async { "42 pages" })).layer(reads);
 /// ```
 #[derive(Clone)]
 pub struct CoalesceLayer {
@@ -143,6 +151,7 @@ impl CoalesceLayer {
             window: Duration::ZERO,
             hit_for_pass: Duration::from_secs(600),
             wait_timeout: None,
+            log_wait_after: Duration::from_secs(30),
             max_in_flight: 1 << 16,
             max_body: 16 << 20,
             memory: Memory::default(),
@@ -163,6 +172,10 @@ impl CoalesceLayer {
         /// Sets how long a complete response is cached. It is never cached beyond its own freshness
         /// lifetime (RFC 9111).
         window: Duration,
+        /// Sets when a warning reports that requests wait for a response that hasn't started. The
+        /// time counts from the first request that waited, even if that request has left. Raise it
+        /// above the duration of your long polls.
+        log_wait_after: Duration,
         /// Sets how many distinct requests can be available for joining or replay at the same time.
         /// At this limit, a new request evicts an older one. The evicted request continues for the
         /// requests that have already joined it.
@@ -185,9 +198,17 @@ impl CoalesceLayer {
     }
 
     /// Sets the timeout for waiting on another request's response. The argument is a function that
-    /// returns a sleep future, such as `|| tokio::time::sleep(Duration::from_secs(30))`. After the
-    /// timeout, one waiting request is forwarded, and all waiting requests take whichever response
-    /// arrives first.
+    /// returns a sleep future, such as `|| tokio::time::sleep(Duration::from_secs(30))`. Without
+    /// this option, one request that hangs blocks its URL for as long as any client waits for it.
+    ///
+    /// The time counts from the first request that waited for the response, even if that request
+    /// has left. After the timeout, one waiting request is forwarded, so a slow page gets one more
+    /// request per period. All waiting requests take whichever response arrives first. Later
+    /// requests also wait for the oldest unfinished request, unless a write has succeeded since it
+    /// began.
+    ///
+    /// A [coalesced write](Identity::coalesce) is forwarded only after it has itself waited for the
+    /// whole timeout. It is then executed a second time.
     ///
     /// After an unshareable failure, one request is forwarded and the others wait for it. If the
     /// failures continue for the length of this timeout, each waiting request is forwarded

@@ -1,7 +1,7 @@
 //! The state that all services of a layer share: its settings, fetches and hints.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Weak};
 use std::task::Wake;
 use std::time::{Duration, SystemTime};
 
@@ -11,6 +11,8 @@ use super::explain::LatestFetches;
 use super::fetch::{Fetch, SentRequest};
 use super::hints::Hints;
 use super::identity::{Aspects, FetchKey, Identity};
+use super::long_waits::LongWaits;
+use super::overdue::OverdueFetches;
 use super::pages;
 use super::sharing::{
     CacheMetadata, Freshness, Sharing, depends, freshness, has_lifetime, may_share_write,
@@ -20,7 +22,7 @@ use crate::platform::clock;
 use crate::platform::sync::Mutex;
 use crate::table::{DedupTable, TryBegin};
 
-type Sleep = Arc<dyn Fn() -> Task + Send + Sync>;
+pub(super) type Sleep = Arc<dyn Fn() -> Task + Send + Sync>;
 
 #[derive(Clone)]
 pub(super) struct Settings {
@@ -28,6 +30,7 @@ pub(super) struct Settings {
     pub window: Duration,
     pub hit_for_pass: Duration,
     pub wait_timeout: Option<Sleep>,
+    pub log_wait_after: Duration,
     pub max_in_flight: usize,
     pub max_body: usize,
     pub memory: Memory,
@@ -45,6 +48,10 @@ pub(super) struct Registry {
     /// The number of writes that have succeeded or may have succeeded.
     write_count: AtomicU64,
     pub latest: LatestFetches,
+    pub overdue: OverdueFetches,
+    pub long_waits: LongWaits,
+    /// The handle through which the timer calls this registry.
+    pub this: Weak<Self>,
 }
 
 impl Registry {
@@ -56,10 +63,17 @@ impl Registry {
         } else {
             table.max_bytes(settings.memory.limit() / 4).weigher(|_, fetch| fetch.weight())
         };
-        let identity = Mutex::new(Arc::new(settings.identity.clone()));
-        let (settings, hints) = (settings.clone(), Hints::new());
-        let (write_count, latest) = Default::default();
-        Arc::new(Self { settings, identity, table: table.build(), hints, write_count, latest })
+        Arc::new_cyclic(|this| Self {
+            settings: settings.clone(),
+            identity: Mutex::new(Arc::new(settings.identity.clone())),
+            table: table.build(),
+            hints: Hints::new(),
+            write_count: AtomicU64::new(0),
+            latest: LatestFetches::default(),
+            overdue: OverdueFetches::default(),
+            long_waits: LongWaits::new(),
+            this: Weak::clone(this),
+        })
     }
 
     pub fn identity(&self) -> Arc<Identity> {
@@ -116,7 +130,10 @@ impl Registry {
     /// `AwaitingHead` has ended.
     pub fn stop_joins(&self, fetch: &Arc<Fetch>) {
         self.forget(&fetch.sent.key, fetch);
+        self.overdue.remove(fetch);
+        self.long_waits.remove(fetch);
         fetch.wake_by_ref();
+        fetch.timeout.stop();
     }
 
     /// Removes a fetch from the table, unless another one has replaced it.

@@ -265,8 +265,9 @@ pub struct ProxyOptions {
 
     /// How long a request waits for another request's response
     ///
-    /// After this time, one of the waiting GETs is sent to the backend (default: 60000). A waiting
-    /// request with a key gets 409 (default: 30000, or 0 with --created-then-ok).
+    /// When GETs have waited this long, counted from the first of them, one more is sent to the
+    /// backend (default: 60000). A waiting request with a key gets 409 (default: 30000, or 0 with
+    /// --created-then-ok).
     #[arg(long = "wait-ms", value_name = "MS", value_parser = milliseconds, help_heading = LIMITS)]
     pub wait: Option<Duration>,
     /// How long the backend may be idle before the client gets 504

@@ -36,6 +36,10 @@ use crate::{logging, principal};
 /// each poll twice.
 const PAGE_WAIT: Duration = Duration::from_secs(60);
 
+/// The shortest wait for a coalesced response that is logged. A wait within `--wait-ms` isn't logged
+/// either, because it may be a long poll.
+const MIN_LOGGED_WAIT: Duration = Duration::from_secs(30);
+
 /// The maximum number of idle backend connections per core.
 const MAX_IDLE: usize = 512;
 
@@ -93,6 +97,7 @@ pub fn start(
         .window(options.window)
         .apart(options.hit_for_pass)
         .patience(move || tokio::time::sleep(wait))
+        .log_wait_after(wait.max(MIN_LOGGED_WAIT))
         .max_in_flight(options.max_in_flight)
         .max_body(options.max_body)
         .memory(memory.clone());
