@@ -31,6 +31,11 @@ const MAX_BUFFERED: usize = 1 << 20;
 /// operation from others: use `order-7/payment`, not `payment`. A second payment needs a different
 /// name.
 ///
+/// **A renewed token needs a principal on the server.** A server usually keeps each caller's keys
+/// apart, and onceflight's servers identify the caller by `Authorization` by default. If the token
+/// changes between two attempts, the second one looks like another caller's, and is executed again.
+/// The server must therefore identify callers by a stable user ID, as `verified_principal` does.
+///
 /// ```no_run
 /// use onceflight::client::Operation;
 /// use std::time::Duration;

@@ -40,6 +40,9 @@ use crate::table::Role;
 /// retry. Await [`layers::finished`](super::finished) after your server has stopped. If you don't,
 /// such an execution is cancelled, and retries get 409 `outcome-unknown`.
 ///
+/// **Authentication never goes inside this layer**, because a replay would skip it. See [the order
+/// of layers](super#the-order-of-layers).
+///
 /// If the inner service allows a cross-origin request, the web page may also send a key with that
 /// request. For this purpose, the layer adds `Idempotency-Key` to the allowed headers in the inner
 /// service's response to a preflight request (`OPTIONS`).

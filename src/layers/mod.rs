@@ -6,17 +6,30 @@
 //! | [`CoalesceLayer`] | serves identical concurrent GETs with one call to the inner service |
 //!
 //! ```
+//! use axum::Router;
+//! use axum::routing::{get, post};
 //! use onceflight::IdempotencyTable;
 //! use onceflight::http::Idempotency;
 //! use onceflight::layers::{CoalesceLayer, IdempotencyLayer};
+//! use std::time::Duration;
 //! # use onceflight::store::MemoryStore;
 //! # use std::sync::Arc;
+//! # let sessions = tower_layer::Identity::new();
+//! # let require_login = tower_layer::Identity::new();
+//! # let check_api_token = tower_layer::Identity::new();
 //!
 //! // IdempotencyTable::open("sqlite:payments.db"), with the feature `sqlite`
 //! let table = IdempotencyTable::over(Arc::new(MemoryStore::new()))?;
 //! let keys = IdempotencyLayer::new(Idempotency::builder().at_most_once(true).over(table));
-//! let gets = CoalesceLayer::new();
-//! // axum: Router::new().route(..).layer(gets).layer(keys)
+//! let reads = CoalesceLayer::new().patience(|| tokio::time::sleep(Duration::from_secs(30)));
+//! let app: Router = Router::new()
+//!     .route("/cart", get(|| async { "tea" }))
+//!     .route("/orders", post(|| async { "ordered" }))
+//!     .layer(keys)
+//!     .layer(require_login)
+//!     .layer(sessions)
+//!     .layer(reads)
+//!     .layer(check_api_token); // The layer added last sees a request first.
 //! # Ok::<(), onceflight::Error>(())
 //! ```
 //!
@@ -31,6 +44,27 @@
 //! | [`Role`](crate::Role) | `Led`, `Shared`, `Replayed`, or `Bypassed` if the response isn't shared. It is absent if no layer was involved |
 //! | [`Problem`](crate::http::Problem) | the layer rejected the request |
 //! | [`Error`](crate::Error) | for the server's log: the store's error, or the reason for the rejection |
+//!
+//! # The order of layers
+//!
+//! From the outside in:
+//!
+//! | layer | reason for its position |
+//! |-|-|
+//! | 1. authentication by header, CORS, compression | They must run for every request, including those that get another request's response. |
+//! | 2. [`CoalesceLayer`] | It must see `Set-Cookie`. Inside the session layer, it gives two new guests the same cart. |
+//! | 3. sessions, and the authentication that uses them | They must reject a revoked session before a stored response is replayed. |
+//! | 4. [`IdempotencyLayer`] | A replay skips all inner layers, so authentication never goes inside this one. |
+//!
+//! A request that gets a shared response skips the session layer. Therefore:
+//!
+//! - The session cookie must stay compared, as it is by default. Don't match it with
+//!   [`Identity::ignore_cookie`], and don't declare a personal page [`public`](Identity::public).
+//! - Pages behind a login get no [`window`](CoalesceLayer::window), because a revoked session would
+//!   still receive the cached page.
+//!
+//! [`CoalesceLayer`] must wrap the write routes too. Otherwise it doesn't see writes, and a read
+//! after a write can get a response from before that write.
 
 // A request with a key passes through `idempotency.rs`, and then `execution.rs` if it leads or
 // `replay.rs` if it doesn't. `coalesce/` handles requests without a key.

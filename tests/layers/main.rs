@@ -16,6 +16,7 @@ mod hangs;
 mod keys;
 mod logs;
 mod nested_router;
+mod order;
 mod pages;
 mod readers;
 mod settlements;
