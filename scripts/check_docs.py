@@ -6,6 +6,9 @@
 Every C, C++ and Python block is an example, and the code block after it, with the language `output`, has what it must
 print. A Rust block is an example if such a block follows it; src/lib.rs runs the others as documentation tests.
 
+A Rust example can use only onceflight and the crates that its page names, in `cargo add` commands or in a
+`[dependencies]` block. scripts/check_dependencies.py also checks their features.
+
 scripts/check_transcripts.py runs the `console` blocks, and the files that they use: blocks whose first line is a
 comment with only a file name, such as `# shop.py`.
 
@@ -39,6 +42,9 @@ CODE = re.compile(f"{BLOCK.pattern}|`[^`\n]*`", BLOCK.flags)
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 PATH = re.compile(r"\b(?:src|tests|ffi-tests|docs|examples|python/onceflight)/[\w./-]+\.(?:rs|py|md|sh|sql|lua|txt)\b")
 FILE_NAME = re.compile(r"(?://|#|/\*) (\w[\w/-]*\.\w+)(?: \*/)?\n")
+# The command is either a line of a code block, or inline code, which may be wrapped.
+CARGO_ADD = re.compile(r"^cargo add .*|(?<=`)cargo\s+add\s[^`]*", re.MULTILINE)
+CRATE_NAME = re.compile(r"^(?:cargo add )?([\w-]+)", re.MULTILINE)
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 
 WARNINGS = ["-Wall", "-Wextra", "-Wpedantic", "-Werror"]
@@ -53,6 +59,17 @@ class Example(NamedTuple):
     language: str
     text: str
     expected: list[str]
+    crates: set[str]  # The crates that the page names, as Rust code spells them.
+
+
+class Dependencies(NamedTuple):
+    """What a page tells its reader to add to a new Cargo package. CLONE stands for the path of this repository."""
+
+    manifest: str
+    commands: list[str]
+
+    def crates(self) -> set[str]:
+        return {name.replace("-", "_") for name in CRATE_NAME.findall("\n".join([self.manifest, *self.commands]))}
 
 
 def place(page: Path, text: str, offset: int) -> str:
@@ -60,8 +77,17 @@ def place(page: Path, text: str, offset: int) -> str:
     return f"{page.relative_to(ROOT)}:{line}"
 
 
+def named_dependencies(page: Path) -> Dependencies:
+    text = page.read_text(encoding="utf-8")
+    manifest = next((code for _, code in BLOCK.findall(text) if code.startswith("[dependencies]")), "")
+    commands = [" ".join(command.split()) for command in CARGO_ADD.findall(text)]
+    # Every page may assume the installation that the README describes.
+    return Dependencies(manifest, ["cargo add onceflight --path CLONE", *commands])
+
+
 def examples(page: Path) -> Iterator[Example]:
     text = page.read_text(encoding="utf-8")
+    crates = named_dependencies(page).crates()
     blocks = list(BLOCK.finditer(text))
     for block, following in zip_longest(blocks, blocks[1:]):
         language, code = block.groups()
@@ -69,26 +95,27 @@ def examples(page: Path) -> Iterator[Example]:
         if FILE_NAME.match(code):
             continue
         if following and following[1] == "output":
-            yield Example(where, language, code, following[2].splitlines())
+            yield Example(where, language, code, following[2].splitlines(), crates)
         elif language in ALWAYS_RUN:
-            yield Example(where, language, code, [])
+            yield Example(where, language, code, [], crates)
 
 
-def dependencies(code: str, lib_dir: Path) -> Iterator[str]:
-    """Returns rustc's arguments for the library's dependencies that the code names, such as tokio.
+def externs(crates: set[str], lib_dir: Path) -> Iterator[str]:
+    """Returns rustc's arguments for those of the crates that are dependencies of the library, such as tokio.
 
     Cargo keeps several builds of a dependency. The example needs the one that the library was compiled against, whose
     hash appears in the library's metadata.
     """
     library = (lib_dir / "libonceflight.rlib").read_bytes()
-    for name in set(re.findall(r"(?<!::)\b([a-z_]+)::", code)) - {"onceflight"}:
+    for name in crates - {"onceflight"}:
         for build in lib_dir.glob(f"deps/lib{name}-*.rlib"):
             if build.stem.removeprefix(f"lib{name}").encode() in library:
                 yield f"--extern={name}={build}"
 
 
-def commands(language: str, source: Path, lib_dir: Path) -> list[list[str]]:
+def commands(example: Example, source: Path, lib_dir: Path) -> list[list[str]]:
     """Returns the commands that build and run an example, or none for an unsupported language."""
+    language = example.language
     program = str(source.with_suffix(""))
     if language in COMPILERS:
         libraries = (ROOT / "packaging" / "static-libs").read_text(encoding="utf-8").split()
@@ -96,7 +123,7 @@ def commands(language: str, source: Path, lib_dir: Path) -> list[list[str]]:
         return [[*COMPILERS[language], *inputs, "-o", program], [program]]
     if language == "rust":
         crate = ["--extern", f"onceflight={lib_dir}/libonceflight.rlib", "-L", f"dependency={lib_dir}/deps"]
-        crate += dependencies(source.read_text(encoding="utf-8"), lib_dir)
+        crate += externs(example.crates, lib_dir)
         return [["rustc", "--edition=2024", "-Dwarnings", *crate, str(source), "-o", program], [program]]
     if language == "python":
         return [[str(PYTHON if PYTHON.exists() else sys.executable), str(source)]]
@@ -122,7 +149,7 @@ def fault_of(example: Example, lib_dir: Path) -> str | None:
     with tempfile.TemporaryDirectory() as work:
         source = Path(work, f"example.{example.language}")
         source.write_text(example.text, encoding="utf-8")
-        steps = commands(example.language, source, lib_dir)
+        steps = commands(example, source, lib_dir)
         if not steps:
             return f"examples in {example.language} cannot be run"
         *builds, program = steps
