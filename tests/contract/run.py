@@ -27,9 +27,9 @@ CAPABILITIES = {
     "rust-async": {"background", "panic", "evict_by_popularity", "forget_if", "ttl_from", "abort"},
     "c": {"background", "panic", "evict_by_popularity", "forget_if"},
     "cpp": {"evict_by_popularity", "forget_if", "ttl_from"},
-    "python-threads": {"background", "panic", "evict_by_popularity", "renew"},
-    "python-asyncio": {"background", "panic", "evict_by_popularity", "renew", "abort"},
-    "python-dedupe": {"background", "panic", "evict_by_popularity", "renew"},
+    "python-threads": {"background", "panic", "evict_by_popularity", "ttl_from", "renew"},
+    "python-asyncio": {"background", "panic", "evict_by_popularity", "ttl_from", "renew", "abort"},
+    "python-dedupe": {"background", "panic", "evict_by_popularity", "ttl_from", "renew"},
 }
 SERVERS = ["postgres", "mysql", "redis", "redis-cluster", "memcached"]
 
@@ -82,10 +82,11 @@ def make_targets(arguments: argparse.Namespace, checkout: Path, libraries: Path,
         command = arguments.command or build(adapter, checkout, libraries, Path(scratch, release))
         for store in arguments.stores:
             tags = {release, adapter, adapter.partition("-")[0], "memory" if store == "memory" else "store"}
+            tags |= CAPABILITIES[adapter]
+            if "store" in tags and "python" not in tags:  # Rust's `ttl_from` and C++'s `Cached` work only in memory.
+                tags.discard("ttl_from")
             name = f"{adapter} on {store}" + (" in the previous release" if release == "previous" else "")
-            yield Target(
-                name, command, {} if arguments.command else environment, url_of(store), tags | CAPABILITIES[adapter]
-            )
+            yield Target(name, command, {} if arguments.command else environment, url_of(store), tags)
 
 
 def build(adapter: str, checkout: Path, libraries: Path, folder: Path) -> list[str]:

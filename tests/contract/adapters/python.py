@@ -72,8 +72,13 @@ def convert(name: str, text: str) -> Any:
 
 
 def open_table(options: dict[str, Any]) -> Table:
+    options.pop("ttl_from", None)
     on_cancel = "fail_all" if options.pop("fail_all", None) else None
     return Table(completed_ttl=options.pop("ttl", None), on_cancel=on_cancel, **options)
+
+
+def stated_ttl(value: str) -> float:
+    return convert("ttl", value.partition("@")[2])
 
 
 def result_of(ending: Command) -> str:
@@ -178,11 +183,14 @@ def main() -> None:
     loop = asyncio.new_event_loop()
     threading.Thread(target=loop.run_forever).start()
     table = Table()
+    values_state_ttl = False  # Python's tables have no option `ttl_from`, so each call passes a function as its TTL.
     calls: dict[str, Command] = {}
     for line in sys.stdin:
         command = Command(line)
         if command.verb in ("run", "begin", "renew"):
             calls[command.id] = command
+            if values_state_ttl:
+                command.options.setdefault("ttl", stated_ttl)
             if MODE == "asyncio":
                 asyncio.run_coroutine_threadsafe(call_async(table, command), loop)
             else:
@@ -196,6 +204,7 @@ def main() -> None:
                 if command.verb == "open":
                     table.close()
                     decorated.cache_clear()
+                    values_state_ttl = "ttl_from" in command.options
                     table = open_table(command.options)
                 command.report("ok" if command.verb == "open" else execute(table, command))
     os._exit(0)  # After a failed scenario, other threads may still be waiting.
