@@ -39,7 +39,7 @@ from onceflight.django import decide, drop_answers, unknown_outcomes
 from onceflight.django.apps import check_settings
 from onceflight.django.decorators import policy_of
 
-from capi import until
+from capi import Thread, until
 
 HTML = {"Accept": "text/html"}
 ADMIN = "/admin/onceflight/unknownoutcome/"
@@ -235,6 +235,13 @@ class DecoratorsAbove(once_cases.Views, Site):
         policies = {"lock": fails}, {"lock": "order {missing}"}, {"key": fails}
         paths = [self.serve_below(lambda call_view: HttpResponse(status=400), **policy) for policy in policies]
         self.assertEqual([self.pay(path).status for path in paths], [400, 500, 500])
+
+    def test_an_async_view_fails_if_its_locks_function_raises_stop_iteration(self):
+        @onceflight.django.once(lock=lambda **_: next(iter([])))
+        async def view(request, number):
+            return HttpResponse()
+
+        self.assertEqual(Thread(self.pay, self.route(view)).result().status, 500)
 
     def test_a_replay_is_not_transformed_twice(self):
         path = self.serve_below(lambda call_view: HttpResponse(b"[%s]" % call_view().content))

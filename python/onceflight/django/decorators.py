@@ -13,7 +13,7 @@ from django.http.response import HttpResponseBase
 
 from .._once.attempts import NO_PROVIDER_KEY
 from .._once.policy import DEFAULT_POLICY, POLICY, Key, Policy
-from .replays import REPLAY
+from .replays import REPLAY, Replay
 
 View = TypeVar("View", bound=Callable[..., Any])
 
@@ -72,11 +72,11 @@ def once(
     policy = Policy(key, only_database=only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorate(view: Callable[..., Any]) -> Callable[..., Any]:
-        def enter(arguments: Any) -> Optional[HttpResponseBase]:
-            """Returns the response to send instead of calling the view, if the key has a stored response."""
-            # A method's first argument is the view instance. REST framework wraps Django's request in its own class.
+        def checked_request(arguments: Any) -> Any:
+            """Returns the view's request, or raises if the view would run unprotected."""
+            # A method's first argument is the view instance.
             argument = next(argument for argument in arguments if hasattr(argument, "META"))
-            request = getattr(argument, "_request", argument)
+            request = _django_request(argument)
             # There is no resolver match if a test calls the view directly.
             if request.resolver_match is not None and getattr(request, POLICY, None) != policy:
                 raise ImproperlyConfigured(
@@ -85,18 +85,17 @@ def once(
                 )
             if hasattr(request, KEY_ERROR):
                 raise getattr(request, KEY_ERROR)
-            if hasattr(request, REPLAY):
-                return getattr(request, REPLAY).respond(has_checked_permissions=argument is not request)
-            if hasattr(request, WORK):
-                getattr(request, WORK).reach_view(request)
-            return None
+            return argument
 
         if iscoroutinefunction(view):
 
             @wraps(view)
             async def async_wrapper(*arguments: Any, **names: Any) -> Any:
+                # The check stays on the event loop, because a future can't carry the StopIteration of a lock's
+                # function, and would never complete.
+                request = checked_request(arguments)
                 # Reading a lazy user may query the database, which Django forbids on the event loop.
-                replay = await sync_to_async(enter)(arguments)
+                replay = await sync_to_async(_enter)(request)
                 return await view(*arguments, **names) if replay is None else replay
 
             decorated: Callable[..., Any] = async_wrapper
@@ -104,7 +103,7 @@ def once(
 
             @wraps(view)
             def sync_wrapper(*arguments: Any, **names: Any) -> Any:
-                replay = enter(arguments)
+                replay = _enter(checked_request(arguments))
                 return view(*arguments, **names) if replay is None else replay
 
             decorated = sync_wrapper
@@ -157,6 +156,22 @@ def methods_of(view: Callable[..., Any]) -> List[str]:
     allowed = options.get("http_method_names", getattr(view_class, "http_method_names", ()))
     accepted = [method.upper() for method in allowed if hasattr(view_class, _handler(view, method))]
     return [method for method in accepted if policy_of(view, method) is not DEFAULT_POLICY]
+
+
+def _enter(argument: Any) -> Optional[HttpResponseBase]:
+    """Returns the response to send instead of calling the view, if the key has a stored response."""
+    request = _django_request(argument)
+    if hasattr(request, REPLAY):
+        replay: Replay = getattr(request, REPLAY)
+        return replay.respond(has_checked_permissions=argument is not request)
+    if hasattr(request, WORK):
+        getattr(request, WORK).reach_view(request)
+    return None
+
+
+def _django_request(argument: Any) -> Any:
+    """Returns Django's request, which REST framework wraps in its own class."""
+    return getattr(argument, "_request", argument)
 
 
 def _class_of(view: Callable[..., Any]) -> Any:
