@@ -33,13 +33,14 @@ import logging
 import threading
 import weakref
 from sys import getsizeof
-from typing import Any, Dict, List, Optional, Tuple
+from typing import Any, Callable, Dict, List, Optional, Tuple
 
 from ._common import fork as _fork
 from ._common.clock import now
 from ._table.hits import Hits
 from ._table.native_cache import ENTRY_SIZE, NativeCache
 from ._table.popularity import Popularity, Usage
+from ._table.timer import start_timer
 from ._values.callee import check_shareable, single_use_advice
 from ._values.copies import Copier, copier_of
 from ._values.sizes import ATOMS, BLOCK, NO_BLOCKS, Blocks, size_of
@@ -145,7 +146,7 @@ class Objects:
         # Reentrant: a collection may start inside, after any call, and run a finalizer that comes
         # back here. So what was looked up before a call may be gone after it.
         self._lock = threading.RLock()
-        self._timer: Optional[threading.Timer] = None
+        self._cancel_timer: Optional[Callable[[], None]] = None
         self._timer_due = INFINITE
 
     def enter(self, key: bytes) -> Link:
@@ -456,6 +457,12 @@ class Objects:
             self.bytes = self._native_bytes = 0
         del gone
 
+    def close(self) -> None:
+        """``clear``, and the timer's thread ends."""
+        self.clear()
+        with self._lock:
+            self._disarm()
+
     def __len__(self) -> int:
         return len(self.kept)
 
@@ -491,31 +498,27 @@ class Objects:
     def _arm(self) -> None:
         if not self._due or self._due[0][0] >= self._timer_due:
             return
-        if self._timer is not None:
-            self._timer.cancel()
+        self._disarm()
         self._timer_due = self._due[0][0]
         delay = max(self._timer_due - now(), REAP_PAUSE)
-        self._timer = threading.Timer(min(delay, threading.TIMEOUT_MAX), _reap, (weakref.ref(self),))
-        self._timer.daemon = True
         try:
-            self._timer.start()
+            self._cancel_timer = start_timer(delay, self, Objects.reap)
         except RuntimeError:  # the interpreter is going down, and everything with it
             self._timer_due = INFINITE
+
+    def _disarm(self) -> None:
+        cancel, self._cancel_timer, self._timer_due = self._cancel_timer, None, INFINITE
+        if cancel is not None:
+            cancel()
 
     def reap(self) -> None:
         gone = []
         with self._lock:
-            self._timer, self._timer_due = None, INFINITE
+            self._disarm()
             started = now()
             while self._due and self._due[0][0] <= started:
                 gone += self._pop()
             self._arm()
-
-
-def _reap(reference: weakref.ref[Objects]) -> None:
-    objects = reference()
-    if objects is not None:
-        objects.reap()
 
 
 _all: weakref.WeakSet[Objects] = weakref.WeakSet()

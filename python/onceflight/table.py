@@ -456,7 +456,7 @@ class Table(Cache, Many, Operators):
         self._closed = True
         core = self.__dict__.get("_core")
         code = lib.table_close(core.pointer) if core is not None else 0
-        self._objects.clear()
+        self._objects.close()
         if self._locks is not None:
             self._locks.close()
         for thread in self._file_users:
