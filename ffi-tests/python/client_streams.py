@@ -201,6 +201,20 @@ class Stale(Case):
         self.assertEqual(client.send("GET", self.server.url).content, b"new")
         self.assertTrue(ended.acquire(timeout=PATIENCE))
 
+    def test_renewal_whose_response_is_marked_no_store_is_not_logged(self):
+        client = self.client(ttl=LONG, renew_before=LONG)
+        self.server.respond(200, b"old")
+        client.send("GET", self.server.url)
+        with mock.patch("onceflight._client.attempts.log_failure") as log_failure:
+            self.server.respond(200, b"uncached", cache_control="no-store")
+            self.server.respond(503)
+            until(lambda: client.send("GET", self.server.url).content == b"old" and log_failure.called)
+            self.assertIn("status 503", log_failure.call_args_list[0].args[1])
+            self.server.respond(200, b"new")
+            until(lambda: client.send("GET", self.server.url).content == b"new")
+            self.server.respond(200, b"newer")
+            until(lambda: not self.stats_of(client).in_flight)
+
     def test_a_write_is_never_renewed(self):
         client = self.client(ttl=LONG, renew_before=LONG)
         self.server.respond(201, b"paid")

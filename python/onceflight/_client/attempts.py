@@ -355,7 +355,8 @@ class SharedAttempt(Attempt):
                 await live.read_whole(self.call, math.inf)
             if not live.is_whole:
                 await live.discard()
-            if not (live.is_whole and live.head.cache_ttl(self.call)):
+            # A response that is merely marked `no-store` is not a failure, and would be logged on every call.
+            if not live.is_whole or policy.is_failure(live.head.status):
                 log_failure(self.key, f"the response, with status {live.head.status}, cannot be cached")
         except BaseException as error:
             shared.end(error)

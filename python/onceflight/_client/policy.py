@@ -82,9 +82,14 @@ def _is_in_progress(retry_after: bytes, body: bytes) -> bool:
     return is_reported or bool(retry_after)
 
 
+def is_failure(status: int) -> bool:
+    """Returns whether a status reports a condition that may be temporary, so that its response is never cached."""
+    return status >= 500 or status in (*TRANSIENT, *REJECTIONS)
+
+
 def cache_ttl(status: int, cache_control: bytes, ttl: float, mutation_ttl: float) -> float:
     """Returns how long a response is replayed to later requests."""
-    if status >= 500 or status in (*TRANSIENT, *REJECTIONS):
+    if is_failure(status):
         return 0
     return mutation_ttl if has_directive(cache_control, b"no-store") else max(ttl, mutation_ttl)
 
