@@ -128,6 +128,7 @@ def dedupe(
         has_terms = copy or callable(ttl) or any(each is not None for each in (timeout, lease, fingerprint))
         has_terms = has_terms or bool(ages) or any(table._staleness)
         is_quick = not has_terms and not table._durable and type(table).run is Table.run
+        is_quick = is_quick and (ttl is not None or not table._lacks_ttl)
         is_plain = not (table._durable or copy or fingerprint or valid) and table._keeps(ttl)
         is_plain = is_plain and type(table).run is Table.run and type(table).aio is Table.aio
         find = FastPath(table, names, key).find if is_plain else None

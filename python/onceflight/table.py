@@ -37,6 +37,7 @@ from ._native import (
     to_ms,
 )
 from ._objects import Outcome
+from ._table.missing_ttl import LeadWithoutTtl
 from ._table.one_at_a_time import Lock
 from ._operators import Operators, to_scope
 from ._request import make_request
@@ -160,6 +161,11 @@ class Table(Cache, Many, Operators):
         }
         if _native.in_memory(url) and settings["completed_ttl_ms"]:  # for get and insert; requests have their own
             settings["stale_for_ms"], settings["renew_before_ms"] = self._staleness
+        elif _native.in_memory(url) and completed_ttl is None and on_lease_expired != "hold":
+            # The library would take a TTL that is passed at completion, or an exception, for a missing TTL. An explicit 0
+            # keeps it silent, and this package warns instead.
+            settings["completed_ttl_ms"] = 0
+            self._lacks_ttl = bool(settings["evict_by_popularity"]) or any(self._staleness)
         super().__init__(url, settings, serializer)
         self._has_warned_of_renewals = False
         self._check_renew_before(self._staleness.renew_before, None)
@@ -227,7 +233,7 @@ class Table(Cache, Many, Operators):
                 skip_refresh_if_full(request)
         elif timeout is not None or ttl is not None or lease is not None or fingerprint is not None or len(name) > KEY_LEN:
             request = self._make_request(name, timeout, 0 if callable(ttl) else ttl, lease, fingerprint)
-        elif not self._durable and not copy:
+        elif self._has_quick_run and not copy:
             made: T = call(self, name, fn, (), {}, self._ttl_ms)
             return made
         reply: Reply = [None]
@@ -419,7 +425,7 @@ class Table(Cache, Many, Operators):
                 thread = get_ident() if same_thread else 0
                 grant.state, grant.name = STARTED, name  # as grant.enter does, without a call
                 grant.leader = grant.core.leading[name] = [thread, None, monotonic(), frame.f_code, frame.f_lasti, False]
-                lead = Lead()
+                lead = LeadWithoutTtl(self) if self._lacks_ttl and ttl is None and _request is None else Lead()
                 lead._core, lead._grant = grant.core, grant
                 return lead
             if is_child(code):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import threading
 import weakref
 from collections import deque
@@ -33,6 +34,13 @@ if TYPE_CHECKING:
 STORE_LEASE_MS = 30_000
 STORE_TTL_MS = 86_400_000
 
+MISSING_TTL = (
+    "this table has evict_by_popularity, stale_for or renew_before but no TTL, so it has dropped a result instead of "
+    "caching it; set completed_ttl, or pass ttl. Pass ttl=0 for a result that should not be cached"
+)
+
+logger = logging.getLogger("onceflight")
+
 
 class _OnFirstUse:
     """Opens a table on first use. Opening sets an instance attribute, which then shadows this descriptor."""
@@ -52,6 +60,8 @@ class Base:
     """The deadline until which the first call waits for a store that is still starting."""
     _scope = b""
     _staleness: Staleness
+    _lacks_ttl = False
+    """Whether the table has the options of a cache but no TTL, and has not warned about that yet."""
 
     def __init__(self, url: str, settings: Dict[str, Optional[int]], serializer: Serializer) -> None:
         """``settings`` maps the library's option names to values, with None for the default."""
@@ -60,6 +70,8 @@ class Base:
         self._holds = bool(settings["on_lease_expired"])
         """Whether the table has ``at_most_once``."""
         self._durable = not _native.in_memory(url)
+        self._has_quick_run = not (self._durable or self._lacks_ttl)
+        """Whether ``run`` may take its fast path, which cannot tell a TTL of 0 from a missing one."""
         self._serializer = serializer
         self._scopes: Dict[str, Any] = {}
         self._functions: weakref.WeakValueDictionary[bytes, Names] = weakref.WeakValueDictionary()
@@ -135,6 +147,12 @@ class Base:
                 title = names.title
                 warn(f"table.forget drops no result of {title}, which has keys of its own: call {title}.forget(...)")
                 return
+
+    def _warn_of_missing_ttl(self) -> None:
+        """Warns once that a result was dropped because neither the table nor the call has a TTL."""
+        if self.__dict__.pop("_lacks_ttl", False):  # Only one thread finds the attribute.
+            self._has_quick_run = True
+            logger.warning(MISSING_TTL)
 
     def _has(self, name: bytes) -> bool:
         if not self._durable:

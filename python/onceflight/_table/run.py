@@ -323,6 +323,8 @@ def steps(
             if ttl_of is not None:
                 ttl_ms = result_ttl_ms(ttl_of, name, reply[0])
             _share(objects, grant, grant.lead.value, reply[0], ttl_ms, copies, ttl_of is not None, request)
+            if table._lacks_ttl and (request is None or request.ttl_ms == DEFAULT):
+                table._warn_of_missing_ttl()
     finally:
         if attached:
             objects.detach(name, attached)
