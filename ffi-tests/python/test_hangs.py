@@ -433,6 +433,26 @@ class Advice(Hangs, unittest.TestCase):
             self.assert_logged_once(lambda: table.begin("k", timeout=BRIEF), "set lease and max_lead")
 
 
+class WaitFor(unittest.TestCase):
+    def test_it_cancels_the_work_every_time_unless_the_call_is_shielded(self):
+        async def count_executions(protect):
+            table, gate, started = Table(), asyncio.Event(), []
+
+            async def work():
+                started.append(True)
+                await gate.wait()
+
+            for _ in range(3):
+                call = asyncio.ensure_future(table.aio.run("k", work))
+                await asyncio.sleep(0)
+                with self.assertRaises(asyncio.TimeoutError):
+                    await asyncio.wait_for(protect(call), BRIEF)
+            return len(started)
+
+        self.assertEqual(asyncio.run(count_executions(lambda call: call)), 3)
+        self.assertEqual(asyncio.run(count_executions(asyncio.shield)), 1)
+
+
 class Middleware(Hangs, Sqlite, unittest.TestCase):
     """A retry gets 409 after ``wait``, which these tests turn into ``Timeout``."""
 
