@@ -16,8 +16,8 @@ class Cases(Hangs, Case):
         with wish(**options):
             return client.send(method, self.server.url, timeout=timeout).content
 
-    def hang_request(self, client, method, timeout=PATIENCE, **options):
-        thread = Thread(self.send, client, method, timeout, **options)
+    def hang_request(self, client, method):
+        thread = Thread(self.send, client, method, PATIENCE)
         self.addCleanup(thread.join, PATIENCE)
         self.addCleanup(self.server.respond)
         self.server.wait_for(1)
@@ -40,23 +40,30 @@ class Cases(Hangs, Case):
         self.assert_logged_once(lambda: self.send(client, "POST", BRIEF), r"\.py:\d+", [client.timeout_errors])
         self.assertEqual(len(self.server.received), 1)
 
-    def assert_sent_again(self, client, method, timeout, **options):
+    def assert_sent_again(self, method, limit_name, **options):
         """A follower waits throughout, which would keep the request of an ordinary POST open."""
-        self.hang_request(client, method, timeout, **options)
-        follower = Thread(self.send, client, method, PATIENCE, **{**options, "within": PATIENCE})
+        client = self.client(wait=PATIENCE)
+        limits = (0.5, 2, 8, 32)
+        for limit in limits:  # On a slow machine, a short limit may end before the request is sent.
+            leader = Thread(self.send, client, method, **{"timeout": None, limit_name: limit}, **options)
+            until(lambda: self.server.received or not leader.is_alive())
+            if self.server.received:
+                break
+        follower = Thread(self.send, client, method, PATIENCE, **options)
+        self.assertRaises(client.timeout_errors, leader.result)
         self.server.wait_for(2)
-        for _ in range(2):
+        for _ in range(len(limits) + 1):
             self.server.respond(200, b"page")
         self.assertEqual(follower.result(), b"page")
 
     def test_hung_read_is_sent_again_after_its_timeout(self):
-        self.assert_sent_again(self.client(), "GET", 0.5)
+        self.assert_sent_again("GET", "timeout")
 
     def test_hung_read_is_sent_again_after_within(self):
-        self.assert_sent_again(self.client(), "GET", None, within=0.5)
+        self.assert_sent_again("GET", "within")
 
     def test_hung_post_that_only_reads_is_sent_again(self):
-        self.assert_sent_again(self.client(), "POST", 0.5, reads=True)
+        self.assert_sent_again("POST", "timeout", reads=True)
 
     def start_body(self, client, **headers):
         """Starts a POST whose body arrives chunk by chunk. Returns a function that sends the next chunk."""

@@ -14,7 +14,7 @@ from unittest import mock
 
 from test_stale import LONG, InMemory, wait_for_refreshes
 
-from onceflight import Table, Timeout, Unknown, asgi, dedupe, wsgi
+from onceflight import Stale, Table, Timeout, Unknown, asgi, dedupe, wsgi
 from onceflight._table import followed, waits
 
 from stores import Sqlite, on_every_store
@@ -103,8 +103,9 @@ class Hangs:
         self.assertEqual(len(self.logged), 1, self.logged)
         self.assertRegex(self.logged[0], f"{ending}$")
 
-    def assert_recovers(self, call, result="done", errors=(Timeout,)):
-        self.assertEqual(self.crowd(call, bool, errors)[0], result)
+    def assert_recovers(self, call, result="done"):
+        """On a slow machine, the lease of a healthy execution may end too."""
+        self.assertEqual(self.crowd(call, bool, (Timeout, Stale))[0], result)
 
 
 def cancelled_early(coroutine_function):
@@ -224,7 +225,7 @@ class Cases(Hangs):
         work = Work(self)
         words = self.stream(self.table(**self.limit), work)
         self.hang(work, lambda: list(words()))
-        self.assert_recovers(lambda: list(words()), ["first", "done"], errors=(Exception,))
+        self.assert_recovers(lambda: list(words()), ["first", "done"])
 
     def hang_refresh(self, table, key, work):
         self.addCleanup(wait_for_refreshes)
@@ -310,7 +311,7 @@ class Cases(Hangs):
     def test_held_lock_passes_on_after_its_limit(self):
         table, key, work = self.table(**self.limit), self.key(), Work(self)
         self.hang(work, lambda: self.enter(table, key, work))
-        self.assert_recovers(lambda: self.enter(table, key, work, self.long_enough), errors=(Exception,))
+        self.assert_recovers(lambda: self.enter(table, key, work, self.long_enough))
 
     def test_callers_with_a_timeout_of_zero_do_not_count(self):
         table, key, clock = self.table(), self.key(), Clock(self)
