@@ -26,9 +26,9 @@ def make_request(
         len(key),
         print_,
         len(print_ or b""),
-        to_ms(timeout, FOREVER),
-        to_ms(lease, DEFAULT),
-        to_ms(ttl, DEFAULT),
+        FOREVER if timeout is None else to_ms(timeout, FOREVER),  # most are None, and this saves a call
+        DEFAULT if lease is None else to_ms(lease, DEFAULT),
+        DEFAULT if ttl is None else to_ms(ttl, DEFAULT),
         flags,
     )
 
