@@ -12,7 +12,7 @@ import unittest
 from contextlib import suppress
 from unittest import mock
 
-from test_stale import LONG, InMemory, wait_for_refreshes
+from test_stale import LONG, InMemory, Query, wait_for_refreshes
 
 from onceflight import Stale, Table, Timeout, Unknown, asgi, dedupe, wsgi
 from onceflight._table import followed, waits
@@ -457,11 +457,10 @@ class WaitFor(unittest.TestCase):
 class Middleware(Hangs, Sqlite, unittest.TestCase):
     """A retry gets 409 after ``wait``, which these tests turn into ``Timeout``."""
 
-    def wsgi_client(self, work, url, **options):
+    def wsgi_client(self, work, url, chunks=1, **options):
         def application(environ, start_response):
-            body = work().encode()
             start_response("200 OK", [])
-            return [body]
+            return (work().encode() for _ in range(chunks))
 
         middleware = wsgi.Idempotency(application, url, wait=BRIEF, **options)
         self.addCleanup(middleware.table.close)
@@ -478,11 +477,12 @@ class Middleware(Hangs, Sqlite, unittest.TestCase):
 
         return post
 
-    def asgi_client(self, work, url, **options):
+    def asgi_client(self, work, url, chunks=1, **options):
         async def application(scope, receive, send):
-            body = (await asyncio.to_thread(work)).encode()
             await send({"type": "http.response.start", "status": 200, "headers": []})
-            await send({"type": "http.response.body", "body": body})
+            for number in range(1, chunks + 1):
+                body = (await asyncio.to_thread(work)).encode()
+                await send({"type": "http.response.body", "body": body, "more_body": number < chunks})
 
         middleware = asgi.Idempotency(application, url, wait=BRIEF, **options)
         self.addCleanup(middleware.table.close)
@@ -521,6 +521,20 @@ class Middleware(Hangs, Sqlite, unittest.TestCase):
                     work, post = self.start(make_client, url, **options)
                     self.assert_logged_once(post, ending)
                     self.assertEqual(work.calls, 1)
+
+    def test_streamed_response_counts_from_its_last_chunk(self):
+        clock = Clock(self)
+        for make_client in (self.wsgi_client, self.asgi_client):
+            work = Query()
+            post = make_client(work, "memory:", chunks=3)
+            first = Thread(post)
+            for number in (1, 2, 3):
+                until(lambda: work.calls == number)
+                self.assertRaises(Timeout, post)
+                clock.now += 29
+                work.outcomes.put("chunk")
+            first.result()
+        self.assertEqual(self.logged, [])
 
     def test_hung_request_is_replaced_after_max_lead(self):
         for make_client in (self.wsgi_client, self.asgi_client):

@@ -6,7 +6,7 @@ import asyncio
 from typing import Any, Awaitable, Callable, List, MutableMapping, Optional, Tuple
 
 from ._http.rules import BROKE_OFF, Answer, Headers
-from ._http.recording import Keeper, Recording, has_no_length
+from ._http.recording import Keeper, OnChunk, Recording, has_no_length
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
@@ -24,7 +24,8 @@ BODY = "http.response.body"
 class Collector:
     """What an application speaks to in the server's place. ``send`` returns True with the last message: then ``end`` is due."""
 
-    def __init__(self, method: str, keeper: Keeper, aside: Aside, client: Client) -> None:
+    def __init__(self, method: str, keeper: Keeper, aside: Aside, client: Client, on_chunk: OnChunk = None) -> None:
+        self._on_chunk = on_chunk
         self._method, self._keeper, self._aside, self._client = method, keeper, aside, client
         self._recording: Optional[Recording] = None
         self._awaited = "http.response.start"
@@ -40,7 +41,7 @@ class Collector:
         recording = self._recording
         if recording is None:
             begun = head(message)
-            self._recording, self._awaited = Recording(begun, self._keeper.max_len), BODY
+            self._recording, self._awaited = Recording(begun, self._keeper.max_len, self._on_chunk), BODY
             if has_no_length(self._method, begun) and _opens_events(begun):
                 await self._start(await self._aside(lambda: self._keeper.begin(begun)), b"")
             return False

@@ -28,6 +28,7 @@ from ._http.rules import AT_MOST_ONCE, HAS_BEGUN, MIDDLEWARE, USUAL, Answer, Key
 from ._common.keys import Key, to_key
 from ._http.pages import Document, Page
 from ._native import BYPASS, in_memory
+from ._table.followed import note_item
 from .errors import InvalidArgument, OnceflightError, Overloaded
 from .fingerprint import fingerprint
 from .outcome import Begun, Lead, Response
@@ -407,6 +408,12 @@ class LeadKeeper:
     def __init__(self, middleware: Middleware[Any, Any], method: str, keyed: Keyed, lead: Lead) -> None:
         self._middleware, self._method, self._request, self.lead = middleware, method, keyed.request, lead
         self.max_len, self.finish_within = middleware._max_response, middleware._finish_within
+
+    def note_chunk(self) -> None:
+        """Retries that wait for a response which is still growing are not logged."""
+        grant = self.lead._grant
+        if grant is not None:
+            note_item(grant.leader)
 
     def begin(self, head: Answer) -> Answer:
         it = self._middleware

@@ -9,7 +9,7 @@ from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tupl
 from wsgiref.util import FileWrapper
 
 from ._http.rules import Answer, Headers
-from ._http.recording import Keeper, Recording, Stream, has_no_length
+from ._http.recording import Keeper, OnChunk, Recording, Stream, has_no_length
 
 Environ = Dict[str, Any]
 Write = Callable[[bytes], object]
@@ -54,7 +54,8 @@ def _is_buffered(returned: Iterable[bytes]) -> bool:
 class Collector:
     """What an application speaks to in the server's place."""
 
-    def __init__(self, environ: Environ, start_response: StartResponse, keeper: Keeper) -> None:
+    def __init__(self, environ: Environ, start_response: StartResponse, keeper: Keeper, on_chunk: OnChunk = None) -> None:
+        self._on_chunk = on_chunk
         self._environ, self._start_response, self._keeper = environ, start_response, keeper
         self._method = environ["REQUEST_METHOD"]
         self._recording: Optional[Recording] = None
@@ -113,7 +114,7 @@ class Collector:
                 exc_info = None  # else this frame holds itself
         elif self._recording is not None:
             raise AssertionError("start_response was called before, and without exc_info")
-        self._recording = Recording(head_of(status, headers), self._keeper.max_len)
+        self._recording = Recording(head_of(status, headers), self._keeper.max_len, self._on_chunk)
         return self.write
 
     def write(self, piece: bytes) -> None:

@@ -288,7 +288,7 @@ class Idempotency(Middleware[App, Scope]):
         self, keeper: LeadKeeper, scope: Scope, body: bytes, whole: asyncio.Future[Optional[Answer]], client: Client
     ) -> None:
         aside = partial(self._aside, keeper.lead)
-        collector = Collector(scope["method"], keeper, aside, client)
+        collector = Collector(scope["method"], keeper, aside, client, keeper.note_chunk)
 
         async def send(message: Message) -> None:
             if await collector.send(message):

@@ -196,7 +196,8 @@ class Idempotency(Middleware[App, Environ]):
         if isinstance(told, Answer):
             return tell(self._readable(environ, told), environ, start_response)
         lead, environ[EXECUTION] = told
-        collector = Collector(environ, start_response, LeadKeeper(self, method, keyed, lead))
+        keeper = LeadKeeper(self, method, keyed, lead)
+        collector = Collector(environ, start_response, keeper, keeper.note_chunk)
         try:
             with _uncompressed(environ):
                 return collector.collect(self._app)

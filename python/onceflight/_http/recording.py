@@ -15,6 +15,9 @@ from typing import Callable, Iterator, Optional, Protocol
 
 from .rules import BROKE_OFF, Answer
 
+OnChunk = Optional[Callable[[], object]]
+"""Is called for each chunk of a response body that is being recorded."""
+
 
 class StreamKeeper(Protocol):
     """Settles the key of a request. Its methods may block on the store."""
@@ -44,11 +47,14 @@ def has_no_length(method: str, head: Answer) -> bool:
 class Recording:
     """Buffers a response body up to the size limit."""
 
-    def __init__(self, head: Answer, max_len: int) -> None:
+    def __init__(self, head: Answer, max_len: int, on_chunk: OnChunk = None) -> None:
         self.head, self._max_len, self._body = head, max_len, io.BytesIO()
+        self._on_chunk = on_chunk
 
     def add(self, chunk: bytes) -> bool:
         """Appends a chunk, or returns False if it would exceed the limit."""
+        if chunk and self._on_chunk is not None:
+            self._on_chunk()
         if self._body.tell() + len(chunk) > self._max_len:
             return False
         self._body.write(chunk)
