@@ -19,6 +19,7 @@ on_every_store!(
     lead_with_wrong_clock_blocks_others,
     lease_expires_despite_wrong_clock,
     wrong_clock_does_not_affect_retention,
+    forgotten_response_of_a_fast_clock_is_not_replayed,
 );
 
 const LONG: Duration = Duration::from_secs(3600);
@@ -33,6 +34,10 @@ enum Task {
     Lead {
         key: String,
     },
+    /// Leads the key, and completes it when the test sends a message.
+    LeadAndComplete {
+        key: String,
+    },
     /// Leads the key and exits without settling it.
     LeadAndExit {
         key: String,
@@ -45,6 +50,7 @@ enum Report {
     Leads { attempt: u32, fence: u64 },
     Replayed { data: Vec<u8> },
     Rejected { why: String },
+    Completed,
     Purged,
 }
 
@@ -94,6 +100,13 @@ fn is_worker(fixture: &Fixture) -> bool {
             worker::wait_for_message();
             lead.cancel().expect("no takeover happened");
             return true;
+        }
+        Task::LeadAndComplete { key } => {
+            let lead = table.request(&key).lease(LONG).ttl(LONG).begin().lead();
+            worker::send_report(leads(&lead));
+            worker::wait_for_message();
+            lead.complete(response("done")).expect("no takeover happened");
+            Report::Completed
         }
         Task::LeadAndExit { key } => {
             let lead = table.request(&key).lease(Duration::from_millis(50)).begin().lead();
@@ -184,4 +197,19 @@ fn wrong_clock_does_not_affect_retention(fixture: &Fixture) {
     let later = run_with_offset(fixture, 2 * 3600, begin("k"));
     assert_eq!(run_with_offset(fixture, 10 * YEAR, Task::Purge), Report::Purged);
     assert_eq!([later, run_with_offset(fixture, 10 * YEAR, begin("k"))], [replayed(), replayed()]);
+}
+
+/// The leader's clock is ahead by so little that a Memcached client still trusts it.
+fn forgotten_response_of_a_fast_clock_is_not_replayed(fixture: &Fixture) {
+    if is_worker(fixture) {
+        return;
+    }
+    let table = fixture.table(|table| table);
+    let mut worker = start(fixture, 1, Task::LeadAndComplete { key: "k".into() });
+    assert!(matches!(worker.receive(), Report::Leads { .. }));
+    table.forget("k").unwrap();
+    worker.send("complete");
+    assert_eq!(worker.receive::<Report>(), Report::Completed);
+    table.begin("k").lead().cancel().unwrap();
+    worker.expect_success();
 }

@@ -241,6 +241,9 @@ at postgres sql/complete.sql 's/WHEN status < 0/WHEN false/'
 at redis lua/complete.lua 's/if status < 0/if false/'
 at memcached mod.rs 's/let ttl = if item\.is_forgotten\(\)/let ttl = if false/'
 
+mutate forgotten-until-now-memcached crash clocks::memcached::forgotten_response_of_a_fast_clock_is_not_replayed \
+    $memcached/wall.rs 's/0 => LONG_AGO/0 => now + LONG_AGO/'
+
 mutate forgotten-here-while-loaded idempotency \
     forget::response_forgotten_in_flight_reaches_only_earlier_callers src/idempotency/group.rs \
     's/self\.shard\(key\.id\(\)\)\.forgets\.record\(/if false { $&/; s/key\.id\(\), self\.next_sequence\(key\)\);/$& }/'

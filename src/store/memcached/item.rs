@@ -9,7 +9,7 @@
 //! | 4 | Attempt |
 //! | 8 | Lease in ns; all ones for none |
 //! | 8 | Retention after the lease in ns; all ones to retain until settled |
-//! | 8 | Expiry in µs since the Unix epoch; all ones for never or not yet known |
+//! | 8 | Expiry in µs since the Unix epoch; all ones for never or not yet known; 0 if not retained |
 //! | 4 | Response status; while in progress, -1 if the key was forgotten |
 //! | 4 | Number of heartbeats and checkpoints by the leader |
 //! | 1 | 1 if another process waits |
@@ -393,6 +393,14 @@ mod tests {
         }
         let without_body = Item { body: None, ..some() }.encode();
         assert_eq!(Item::decode(&without_body), Err(DecodeError::Corrupt));
+    }
+
+    #[test]
+    fn item_without_retention_is_expired_for_a_client_whose_clock_is_behind() {
+        let now = wall::now();
+        let item = Item { expires: wall::after(now, Duration::ZERO), ..some() };
+        assert!(item.is_expired(0, now - 1));
+        assert_eq!(item.exptime(now), 12, "followers must still be able to read the item");
     }
 
     #[test]

@@ -14,6 +14,9 @@ pub(super) type Time = u64;
 
 pub(super) const NEVER: Time = Time::MAX;
 
+/// A time that has passed on every client's clock.
+const LONG_AGO: Time = 0;
+
 const SECOND: Time = 1_000_000;
 
 /// Maximum apparent skew between two correct clocks. The server truncates its time to whole seconds
@@ -57,9 +60,13 @@ pub(super) fn now() -> Time {
     u64::try_from(since.as_micros()).unwrap_or(NEVER)
 }
 
-/// Returns `now + duration`, saturating at [`NEVER`].
+/// Returns the expiry of a record that is retained for `duration`, saturating at [`NEVER`].
+///
+/// A duration of zero does not yield `now`, because a client whose clock is behind would still
+/// replay the record, although it was forgotten or must not be cached.
 pub(super) fn after(now: Time, duration: Duration) -> Time {
     match clock::span(duration) {
+        0 => LONG_AGO,
         ENDLESS => NEVER,
         span => now.saturating_add(span.div_ceil(1000)),
     }
