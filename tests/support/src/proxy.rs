@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -41,7 +41,8 @@ struct Inner {
     pending: HashSet<usize>,
     /// Whether new connections are refused too.
     closed: bool,
-    streams: Vec<TcpStream>,
+    /// The references are weak, so that a connection that has ended holds no file descriptors.
+    streams: Vec<Weak<TcpStream>>,
     /// The target of new connections.
     server: String,
     /// The number of connected clients.
@@ -70,6 +71,7 @@ impl Proxy {
                 }
                 let server = shared.inner.lock().expect("the state").server.clone();
                 let Ok(server) = TcpStream::connect(&*server) else { continue };
+                let (client, server) = (Arc::new(client), Arc::new(server));
                 shared.forward(&client, &server, Direction::ToServer);
                 shared.forward(&server, &client, Direction::ToClient);
             }
@@ -168,7 +170,9 @@ impl Proxy {
     /// Closes all connections, but accepts new ones.
     pub fn cut(&self) {
         for stream in self.state.inner.lock().expect("the state").streams.drain(..) {
-            let _ = stream.shutdown(Shutdown::Both);
+            if let Some(stream) = stream.upgrade() {
+                let _ = stream.shutdown(Shutdown::Both);
+            }
         }
     }
 
@@ -212,18 +216,18 @@ impl State {
     }
 
     /// Forwards one direction of a connection, on a thread that ends with the connection.
-    fn forward(self: &Arc<Self>, from: &TcpStream, to: &TcpStream, direction: Direction) {
-        let clone = |stream: &TcpStream| stream.try_clone().expect("a file descriptor");
-        let (mut from, mut to) = (clone(from), clone(to));
+    fn forward(self: &Arc<Self>, from: &Arc<TcpStream>, to: &Arc<TcpStream>, direction: Direction) {
+        let (from, to) = (Arc::clone(from), Arc::clone(to));
         let _ = to.set_nodelay(true);
         let mut inner = self.inner.lock().expect("the state");
         let number = inner.streams.len();
         let connection = number / 2;
-        inner.streams.push(clone(&from));
+        inner.streams.push(Arc::downgrade(&from));
         inner.connections += usize::from(matches!(direction, Direction::ToServer));
         drop(inner);
         let state = Arc::clone(self);
         thread::spawn(move || {
+            let (mut from, mut to) = (&*from, &*to);
             let mut buffer = vec![0; 32 << 10];
             while let Ok(len @ 1..) = from.read(&mut buffer)
                 && buffer[..len] != COM_QUIT
@@ -251,7 +255,7 @@ impl State {
                 let slow = inner.slow;
                 drop(inner);
                 let sent = match slow {
-                    Some(capacity) => forward_slowly(&buffer[..len], capacity, &from, &to),
+                    Some(capacity) => forward_slowly(&buffer[..len], capacity, from, to),
                     None => to.write_all(&buffer[..len]),
                 };
                 if sent.is_err() {
