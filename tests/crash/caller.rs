@@ -6,6 +6,7 @@
 //! | Invariant | Reason |
 //! |-|-|
 //! | Leaders, followers and the store agree on one value | No acknowledged response is lost |
+//! | On MySQL, a follower may have another value if its leader got no acknowledgement | A crash can undo a commit that was visible but not yet logged |
 //! | Each effect has a higher fence and attempt than the last | Every successor knows of earlier attempts |
 //! | No effect has a higher fence than the completed one | A completed key is never led again |
 //! | Each effect saw at least the last acknowledged checkpoint | A checkpoint outlives its leader |
@@ -20,8 +21,8 @@ use onceflight::store::{RecordState, Response};
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 
 use crate::faulty_store::Point;
-use crate::harness::{MAX_WAIT, Random, response};
-use crate::ledger::{self, Entry, History, Ledger};
+use crate::harness::{Fixture, MAX_WAIT, Random, response};
+use crate::ledger::{self, Completion, Entry, History, Ledger, Receipt};
 use crate::worker::CrashPlan;
 
 /// The lease is short, so that many leads are lost in a short time.
@@ -74,11 +75,14 @@ impl Caller<'_> {
 
     fn try_request(&mut self, key: u64, timeout: Duration) -> Result<(), Error> {
         let name = name(key);
+        let pid = process::id();
         let request = self.table.request(&name).fingerprint(b"the same").timeout(timeout);
-        let lead = match assert_timely(timeout.max(MIN_STORE_TIMEOUT), || request.begin())? {
+        // A timeout of zero only forbids waiting for a leader, so the store gets its usual time.
+        let limit = if timeout.is_zero() { STORE_TIMEOUT } else { timeout.max(MIN_STORE_TIMEOUT) };
+        let lead = match assert_timely(limit, || request.begin())? {
             Begin::Lead(lead) => lead,
             Begin::Shared(response) | Begin::Replayed(response) => {
-                self.ledger.record(&Entry::Received { key, value: value_of(&response) });
+                self.ledger.record(&Entry::Received { key, value: value_of(&response), pid });
                 return Ok(());
             }
             Begin::Bypass => return Err(ErrorKind::Timeout.into()),
@@ -92,7 +96,6 @@ impl Caller<'_> {
         let (value, fence, attempt) = (self.random.next(), lead.fence(), lead.attempt());
         let checkpoint = lead.checkpoint().map(number);
         self.crash_plan.pass(Point::BeforeEffect);
-        let pid = process::id();
         self.ledger.record(&Entry::Effect { key, fence, attempt, value, checkpoint, pid });
         self.crash_plan.pass(Point::AfterEffect);
         if self.random.one_in(3) {
@@ -103,14 +106,22 @@ impl Caller<'_> {
             // The work may outlast the lease, so heartbeats have to renew it.
             thread::sleep(LEASE + LEASE / 2);
         }
-        assert_timely(STORE_TIMEOUT, || lead.complete(response(value.to_le_bytes())))?;
-        self.ledger.record(&Entry::Done { key, value });
+        let result = assert_timely(STORE_TIMEOUT, || lead.complete(response(value.to_le_bytes())));
+        let completion = match &result {
+            Ok(()) => Completion::Recorded,
+            Err(refused) if refused.error.kind() == ErrorKind::Stale => Completion::Overtaken,
+            Err(_) => Completion::Unrecorded,
+        };
+        // An error still holds the lead, so no other caller has its response from memory yet.
+        self.ledger.record(&Entry::Completed { key, value, completion });
+        result?;
         self.crash_plan.pass(Point::AfterComplete);
         Ok(())
     }
 }
 
 /// Runs `call`, and asserts that it ends within `time` plus a margin.
+#[track_caller]
 pub fn assert_timely<T>(time: Duration, call: impl FnOnce() -> T) -> T {
     let began = Instant::now();
     let outcome = call();
@@ -120,14 +131,19 @@ pub fn assert_timely<T>(time: Duration, call: impl FnOnce() -> T) -> T {
 }
 
 /// Completes all keys below `end` and any later ones that were started, then checks the invariants.
-pub fn check_invariants(mut caller: Caller<'_>, ledger: &Path, end: u64) -> Summary {
+pub fn check_invariants(
+    fixture: &Fixture,
+    mut caller: Caller<'_>,
+    ledger: &Path,
+    end: u64,
+) -> Summary {
     let begun = ledger::read(ledger).keys().next_back().map_or(0, |last| last + 1);
     for key in 0..end.max(begun) {
         while !caller.request_key(key, MAX_WAIT) {}
     }
     let keys = ledger::read(ledger);
     for (key, history) in &keys {
-        check_key(caller.table, *key, history);
+        check_key(fixture, caller.table, *key, history);
     }
     let count_keys = |predicate: fn(&History) -> bool| {
         keys.values().filter(|history| predicate(history)).count()
@@ -149,14 +165,13 @@ pub struct Summary {
     pub doubled: usize,
 }
 
-fn check_key(table: &IdempotencyTable, key: u64, history: &History) {
+fn check_key(fixture: &Fixture, table: &IdempotencyTable, key: u64, history: &History) {
     let record = table.look_up(name(key)).expect("the store").expect("a record");
     assert_eq!(record.state, RecordState::Completed, "key {key}");
     let value = value_of(&record.response.expect("completed"));
-    assert!(
-        history.values.iter().all(|seen| *seen == value),
-        "key {key} isn't {value}: {history:?}"
-    );
+    if let Err(violation) = check_results(history, value, fixture.shows_unlogged_writes()) {
+        panic!("key {key} is {value}, but {violation}: {history:?}");
+    }
     for pair in history.effects.windows(2) {
         assert!(
             pair[0].fence < pair[1].fence && pair[0].attempt < pair[1].attempt,
@@ -176,6 +191,29 @@ fn check_key(table: &IdempotencyTable, key: u64, history: &History) {
     }
 }
 
+/// Checks that the leaders and followers of a key agree with the `stored` value. The error says
+/// whether the other value had been recorded.
+fn check_results(history: &History, stored: u64, allows_unrecorded: bool) -> Result<(), String> {
+    for effect in history.effects.iter().filter(|effect| effect.value != stored) {
+        if effect.completion == Some(Completion::Recorded) {
+            return Err(format!("{} was recorded, so the store has lost a write", effect.value));
+        }
+    }
+    for Receipt { value, pid } in history.receipts.iter().filter(|receipt| receipt.value != stored)
+    {
+        let Some(source) = history.effects.iter().find(|effect| effect.value == *value) else {
+            return Err(format!("process {pid} received {value}, which no leader has computed"));
+        };
+        if !allows_unrecorded {
+            let leader = source.pid;
+            return Err(format!(
+                "process {pid} received {value}, which process {leader} never recorded"
+            ));
+        }
+    }
+    Ok(())
+}
+
 fn name(key: u64) -> String {
     format!("key {key}")
 }
@@ -186,4 +224,20 @@ fn value_of(response: &Response) -> u64 {
 
 fn number(bytes: &[u8]) -> u64 {
     u64::from_le_bytes(bytes.try_into().expect("eight bytes"))
+}
+
+#[test]
+fn report_tells_a_lost_write_from_an_unrecorded_result() {
+    let check = |completion, allows_unrecorded| {
+        let effect =
+            ledger::Effect { fence: 1, attempt: 1, value: 7, checkpoint: None, pid: 1, completion };
+        let receipts = vec![Receipt { value: 7, pid: 2 }];
+        let history = History { effects: vec![effect], checkpoints: Vec::new(), receipts };
+        check_results(&history, 8, allows_unrecorded)
+    };
+    assert!(check(Some(Completion::Recorded), true).unwrap_err().contains("lost a write"));
+    for completion in [None, Some(Completion::Unrecorded), Some(Completion::Overtaken)] {
+        assert!(check(completion, false).unwrap_err().contains("never recorded"));
+        assert_eq!(check(completion, true), Ok(()));
+    }
 }

@@ -136,6 +136,12 @@ impl Fixture {
         table.unwrap_or_else(|error| panic!("{}: {error}", self.url))
     }
 
+    /// Returns whether callers can read a write that a crash of the server then undoes. InnoDB
+    /// shows a commit to other connections before it has logged and acknowledged that commit.
+    pub fn shows_unlogged_writes(&self) -> bool {
+        self.store == "mysql"
+    }
+
     /// Returns the path of the SQLite file.
     pub fn file(&self) -> &Path {
         Path::new(self.url.strip_prefix("sqlite:").expect("records in a file"))

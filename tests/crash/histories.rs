@@ -6,7 +6,6 @@
 
 mod combined;
 mod invalidations;
-mod log;
 mod renewer;
 
 use std::process::Command;
@@ -84,9 +83,10 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
         random,
         counters: &counters,
     };
-    println!("{}: {:?}", fixture.store, caller::check_invariants(caller, &path, reached() + 1));
+    let summary = caller::check_invariants(fixture, caller, &path, reached() + 1);
+    println!("{}: {summary:?}", fixture.store);
     let is_sharded = matches!(fixture.store, "memcached" | "redis_cluster");
-    Combined::open(&fixture.dir).check_invariants(&table, is_sharded);
+    Combined::open(&fixture.dir).check_invariants(fixture, &table, is_sharded);
     invalidations.check_invariants(&table, is_sharded);
 }
 

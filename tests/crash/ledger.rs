@@ -1,12 +1,11 @@
-//! An append-only file in which workers record their effects and results, one per line. It outlives
-//! the workers.
+//! An append-only file in which workers record their effects and results. It outlives the workers.
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
-use std::io::Write;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+
+use crate::log::Log;
 
 /// An event that a worker records for a key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -15,26 +14,32 @@ pub enum Entry {
     Effect { key: u64, fence: u64, attempt: u32, value: u64, checkpoint: Option<u64>, pid: u32 },
     /// The store acknowledged a checkpoint, which holds the leader's fence.
     Checkpointed { key: u64, fence: u64 },
-    /// The store acknowledged the completion.
-    Done { key: u64, value: u64 },
-    /// The worker received a response.
-    Received { key: u64, value: u64 },
+    /// The leader's call of `complete` returned.
+    Completed { key: u64, value: u64, completion: Completion },
+    /// The worker received a response without leading.
+    Received { key: u64, value: u64, pid: u32 },
 }
 
-pub struct Ledger(File);
+/// What a leader learned from its call of `complete`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Completion {
+    /// The store acknowledged the response.
+    Recorded,
+    /// The store failed, so it may or may not have the response.
+    Unrecorded,
+    /// Another leader had taken over.
+    Overtaken,
+}
+
+pub struct Ledger(Log<Entry>);
 
 impl Ledger {
     pub fn open(path: &Path) -> Self {
-        let file = OpenOptions::new().create(true).append(true).open(path);
-        Self(file.expect("a ledger"))
+        Self(Log::open(path.to_owned()))
     }
 
     pub fn record(&self, entry: &Entry) {
-        let mut line = serde_json::to_vec(entry).expect("JSON");
-        line.push(b'\n');
-        // A single write keeps lines from being interleaved or truncated.
-        let written = (&self.0).write(&line).expect("a write");
-        assert_eq!(written, line.len());
+        self.0.append(entry);
     }
 }
 
@@ -45,6 +50,16 @@ pub struct Effect {
     pub attempt: u32,
     pub value: u64,
     pub checkpoint: Option<u64>,
+    pub pid: u32,
+    /// `None` if the leader did not call `complete`, or was killed during that call.
+    pub completion: Option<Completion>,
+}
+
+/// A response that a caller received without leading.
+#[derive(Debug)]
+pub struct Receipt {
+    pub value: u64,
+    pub pid: u32,
 }
 
 /// All recorded events of one key.
@@ -54,24 +69,28 @@ pub struct History {
     pub effects: Vec<Effect>,
     /// The fences of the acknowledged checkpoints.
     pub checkpoints: Vec<u64>,
-    /// Every response that was acknowledged or received.
-    pub values: Vec<u64>,
+    pub receipts: Vec<Receipt>,
 }
 
 /// Reads the history of each key.
 pub fn read(path: &Path) -> BTreeMap<u64, History> {
     let mut keys: BTreeMap<u64, History> = BTreeMap::new();
-    for line in std::fs::read_to_string(path).expect("a ledger").lines() {
-        match serde_json::from_str(line).expect("a whole line") {
-            Entry::Effect { key, fence, attempt, value, checkpoint, pid: _ } => {
+    for entry in Ledger::open(path).0.events() {
+        match entry {
+            Entry::Effect { key, fence, attempt, value, checkpoint, pid } => {
                 let effects = &mut keys.entry(key).or_default().effects;
-                effects.push(Effect { fence, attempt, value, checkpoint });
+                effects.push(Effect { fence, attempt, value, checkpoint, pid, completion: None });
             }
             Entry::Checkpointed { key, fence } => {
                 keys.entry(key).or_default().checkpoints.push(fence);
             }
-            Entry::Done { key, value } | Entry::Received { key, value } => {
-                keys.entry(key).or_default().values.push(value);
+            Entry::Completed { key, value, completion } => {
+                let effects = &mut keys.entry(key).or_default().effects;
+                let effect = effects.iter_mut().find(|effect| effect.value == value);
+                effect.expect("an effect before its completion").completion = Some(completion);
+            }
+            Entry::Received { key, value, pid } => {
+                keys.entry(key).or_default().receipts.push(Receipt { value, pid });
             }
         }
     }

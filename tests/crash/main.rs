@@ -41,6 +41,7 @@ mod histories;
 mod kills;
 mod leaders;
 mod ledger;
+mod log;
 mod many;
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
 mod outages;

@@ -54,7 +54,10 @@ fn requests_execute_once_under_kills(fixture: &Fixture) {
     assert!(!replies.is_empty(), "no request got a response");
     for (seq, history) in &replies {
         let reply = requests.get(seq).expect("only executed requests have a response");
-        assert!(history.values.iter().all(|value| value == reply), "{seq}: {history:?}");
+        assert!(
+            history.receipts.iter().all(|receipt| receipt.value == *reply),
+            "{seq}: {history:?}"
+        );
     }
     println!("{kills} kills, {} requests, of which {} were answered", done.len(), replies.len());
 }
@@ -110,8 +113,8 @@ fn work(fixture: &Fixture, task: &Task<Point>) {
             Ok(Applied { response, .. }) => {
                 crash_plan.pass(Point::AfterCommit);
                 let text = String::from_utf8(response.data().to_vec()).expect("a number");
-                ledger
-                    .record(&Entry::Received { key: seq, value: text.parse().expect("a number") });
+                let value = text.parse().expect("a number");
+                ledger.record(&Entry::Received { key: seq, value, pid: std::process::id() });
                 true
             }
             // Other workers have already acknowledged this request.

@@ -3,6 +3,7 @@
 //! All workers append events to one [`Log`]. The rules:
 //!
 //! - A key that is cached permanently has one value, whether a batch or a single call returns it.
+//!   On MySQL, a follower may have read an earlier value whose commit a crash has undone.
 //! - A key that is always stale never goes back in time: once a leader's value is stored, no later
 //!   call gets a value that was computed before that leader began. Sharded stores are exempt,
 //!   because a leader completes even if the server of the stale copy is down.
@@ -16,8 +17,8 @@ use std::time::Duration;
 use onceflight::{ErrorKind, IdempotencyTable, Response, Role};
 use serde::{Deserialize, Serialize};
 
-use super::log::Log;
-use crate::harness::{Random, eventually, response};
+use crate::harness::{Fixture, Random, eventually, response};
+use crate::log::Log;
 
 const LONG: Duration = Duration::from_secs(3600);
 const STALE_KEYS: u64 = 4;
@@ -108,7 +109,7 @@ impl Combined {
     }
 
     /// Checks the rules, once all workers are dead.
-    pub fn check_invariants(&self, table: &IdempotencyTable, is_sharded: bool) {
+    pub fn check_invariants(&self, fixture: &Fixture, table: &IdempotencyTable, is_sharded: bool) {
         let mut by_key = HashMap::<_, Vec<_>>::new();
         for event in self.log.events() {
             by_key.entry(event.value.key).or_default().push(event);
@@ -116,9 +117,18 @@ impl Combined {
         let (mut permanent_keys, mut stale_replays) = (0, 0);
         for (key, events) in &by_key {
             if let Key::Permanent(_) = key {
+                let may_be_undone =
+                    |event: &Event| fixture.shows_unlogged_writes() && !event.has_led;
+                if events.iter().all(may_be_undone) {
+                    continue;
+                }
                 let read = || table.look_up(format!("{key:?}")).ok()??.response;
                 let stored = value_of(&eventually("a stored response", read));
-                assert!(events.iter().all(|it| it.value == stored), "{stored:?}, but {events:?}");
+                let is_valid = |event: &Event| {
+                    event.value == stored
+                        || may_be_undone(event) && event.began_at <= stored.made_at
+                };
+                assert!(events.iter().all(is_valid), "{stored:?}, but {events:?}");
                 permanent_keys += 1;
                 continue;
             }

@@ -20,9 +20,9 @@ use onceflight::idempotency::Request;
 use onceflight::{Error, ErrorKind, IdempotencyTable, Role, RunError};
 use serde::{Deserialize, Serialize};
 
-use super::log::Log;
 use super::renewer::Renewer;
 use crate::harness::{Random, response};
+use crate::log::Log;
 
 const LONG: Duration = Duration::from_secs(3600);
 
