@@ -76,12 +76,16 @@ def describe(environ, body):
         "headers": "".join(f"{name}: {value}\r\n" for name, value in dict(wsgi_target.headers(environ)).items()),
         **{name: environ.get(f"HTTP_{name.upper()}") for name in ("host", "cookie", "accept", "origin")},
     }
-    request = Request(sizeof(Request), environ["REQUEST_METHOD"].encode(), body_len=len(body))
+    method = environ["REQUEST_METHOD"].encode()
+    fields = {name: text.encode("latin-1") for name, text in texts.items() if text is not None}
+    request = Request(sizeof(Request), method, body_len=len(body))
     request.scheme, request.path_is_decoded, request.is_from_proxy = b"http", 1, "HTTP_ONCEFLIGHT_ATTEMPT" in environ
-    for name, text in texts.items():
-        if text is not None:
-            setattr(request, name, text.encode("latin-1"))
-            setattr(request, f"{name}_len", len(text))
+    # ctypes keeps a field's bytes alive under the field's index, and the indices of a subclass start at 0 again.
+    # Setting a field of the subclass can therefore free the bytes of an inherited field.
+    request.references = (method, fields)
+    for name, value in fields.items():
+        setattr(request, name, value)
+        setattr(request, f"{name}_len", len(value))
     return request
 
 
