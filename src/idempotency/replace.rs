@@ -17,6 +17,8 @@
 //! When the check fails, that `forget` may not have reached the old response yet, or may have
 //! failed. The caller expects the old response to be gone in any case, so the replacement removes
 //! it. A [`Baseline`] distinguishes the old response from one that was computed after the `forget`.
+//! The check also fails if another caller has taken over the guard. That caller is computing a
+//! replacement of its own, so the old response stays.
 
 #![cfg_attr(not(feature = "capi-core"), allow(dead_code, reason = "only the C ABI replaces"))]
 
@@ -48,7 +50,8 @@ impl StoreTable {
     /// Stores a response with the request's options, after waiting for any running work.
     ///
     /// Returns `Stale` if the lead with the ID `guard` has ended. The key then has no response from
-    /// before that guard was granted, unless the request has `at_most_once`.
+    /// before that guard was granted, unless the request has `at_most_once` or the guard is in
+    /// progress again.
     pub fn replace(
         self: &Arc<Self>,
         request: ClaimRequest,
@@ -67,7 +70,9 @@ impl StoreTable {
             Err(_) => return result,
         };
         let baseline = guard.and_then(|guard| self.baselines.take(guard));
-        if let Some(baseline) = baseline.filter(|_| is_stale && may_repeat_work) {
+        if let Some(baseline) = baseline.filter(|_| is_stale && may_repeat_work)
+            && !self.is_guard_in_progress(&key)
+        {
             self.remove_old_response(&key, &baseline)?;
         }
         result
@@ -112,6 +117,13 @@ impl StoreTable {
             Err(_) => (Version::Unknown, Version::Unknown),
         };
         self.baselines.push(Baseline { guard, record, copy });
+    }
+
+    /// Returns whether the store has a lead for the guard of `key`. An error counts as no lead,
+    /// because a response that outlives a `forget` does more harm than one that is computed again.
+    fn is_guard_in_progress(&self, key: &RecordKey) -> bool {
+        let guard = self.store.read(&AuxRecord::Guard.key_of(key), self.driver.deadline());
+        matches!(guard, Ok(Some(record)) if record.state == RecordState::InProgress)
     }
 
     /// Forgets the key's record and deletes its stale copy, unless they are newer than `baseline`.

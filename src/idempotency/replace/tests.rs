@@ -84,12 +84,24 @@ fn stale_replacement_spares_a_response_from_after_the_forget() {
 }
 
 #[test]
+fn overtaken_replacement_keeps_the_old_response() {
+    for table in tables() {
+        table.run("tea", || price(350)).unwrap();
+        let overtaken = acquire_guard(&table);
+        table.shared.driver.drop_leads([overtaken]);
+        acquire_guard(&table);
+        assert_replacement_is_stale(&table, overtaken);
+        assert_eq!(cached_price(&table), Some(350));
+    }
+}
+
+#[test]
 fn stale_replacement_keeps_the_response_of_work_that_runs_at_most_once() {
     let builder = IdempotencyTable::builder().ttl(HOUR).at_most_once();
     let table = builder.over(Arc::new(MemoryStore::new())).unwrap();
     table.run("tea", || price(350)).unwrap();
     let guard = acquire_guard(&table);
-    table.shared.driver.drop_leads([guard]);
+    table.shared.driver.release_unused(guard);
     assert_replacement_is_stale(&table, guard);
     assert_eq!(cached_price(&table), Some(350));
 }
