@@ -4,6 +4,7 @@
 mod anew;
 mod capture;
 mod command_line;
+mod hangs;
 mod harness;
 mod inspect;
 mod kills;
@@ -13,5 +14,6 @@ mod overlap;
 mod recipes;
 mod results;
 mod signals_and_tty;
+mod skip;
 mod ttl;
 mod waiting;

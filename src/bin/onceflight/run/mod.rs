@@ -24,6 +24,7 @@ mod relay;
 mod replace;
 mod retry;
 mod signals;
+mod skip;
 pub mod slot;
 mod spool;
 #[allow(unsafe_code)]

@@ -144,6 +144,11 @@ impl fmt::Display for Run {
     }
 }
 
+/// Names a run in a message. `run` is `None` if the run has written no checkpoint.
+pub(super) fn describe_run(run: Option<&Run>) -> String {
+    run.map_or_else(|| "an earlier run".into(), |run| format!("the run on {run}"))
+}
+
 /// Decodes seconds since 1970. Times too far in the future are rejected, because they cannot be
 /// formatted.
 pub(super) fn decode_time(value: &Value) -> Option<i64> {

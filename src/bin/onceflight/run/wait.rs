@@ -7,7 +7,8 @@
 //! the *spool*, if there is one.
 //!
 //! A command with `--anew` waits like a follower, but accepts only the result of a run that began
-//! after its first claim. It replaces any other result once that run has ended (`replace.rs`).
+//! after its first claim. It replaces any other result once that run has ended (`replace.rs`). A
+//! command with `--skip` never follows a run, but may have to check that it is alive (`skip.rs`).
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,11 +22,12 @@ use super::exit::{self, Exit, is_interactive, notify};
 use super::lead::{self, LeadGrant};
 use super::options::Options;
 use super::output::Printer;
-use super::record::{Outcome, Run};
+use super::record::{Outcome, Run, describe_run};
 use super::replace::{self, Decision, Replaced};
 use super::retry::ConnectRetry;
+use super::skip;
 use super::spool::SpoolReader;
-use super::wait_timer::WaitTimer;
+use super::wait_timer::{self, WaitTimer};
 use super::{STORE_TIMEOUT, Slot, after};
 
 /// Interval at which a follower polls a spool.
@@ -184,9 +186,7 @@ impl Waiter<'_> {
         if self.unavailable_since.is_some() {
             self.withdraw();
         }
-        let wait = humantime::format_duration(self.options.wait.unwrap_or_default());
-        let run = describe_run(self.run.as_ref());
-        fail(exit::WAIT_TIMEOUT, format!("timed out after waiting {wait} for {run}"))
+        fail(exit::WAIT_TIMEOUT, wait_timer::timeout_message(self.options, self.run.as_ref()))
     }
 
     /// Claims the job's record. With `replaced`, the claim leads even if a result is cached.
@@ -235,6 +235,7 @@ impl Waiter<'_> {
         match claimed {
             Claimed::Lead(grant) => self.lead(&grant, replaced, was_unavailable),
             Claimed::Completed(response) => self.handle_result(&response),
+            Claimed::InProgress { epoch, .. } if options.skip => self.skip(epoch),
             Claimed::InProgress { epoch, lease_left } => self.follow(epoch, lease_left),
             Claimed::Unknown if defers_takeover => {
                 self.is_blocked = true;
@@ -384,15 +385,30 @@ impl Waiter<'_> {
         fail(exit::OWN_ERROR, format!("{cause}. The job exited with {code}; {remedy}"))
     }
 
-    fn follow(&mut self, epoch: u64, lease_left: Option<Duration>) -> Result<Step, NoLead> {
-        let Self { slot: Slot { store, .. }, options, .. } = *self;
-        if options.skip {
-            if options.verbose {
-                let run = self.last_run().ok().flatten();
-                notify(format_args!("skipping: {} is in progress", describe_run(run.as_ref())));
+    /// Exits with 0 for `--skip`, unless the run in progress turns out to be lost.
+    fn skip(&mut self, epoch: u64) -> Result<Step, NoLead> {
+        let Self { slot, options, .. } = *self;
+        // After an outage, even a healthy leader's heartbeat may be late.
+        if self.recovered_at.is_none()
+            && let Some(record) = skip::wait_for_lost_run(slot, options, epoch)
+        {
+            let lost = Run::decode_from(record.checkpoint.as_deref());
+            if self.is_blocked_by(lost.as_ref()) {
+                return fail_as_unknown(lost.as_ref());
             }
-            return end(0);
+            if let Some(grant) = skip::take_over(slot, options, self.token, &record) {
+                return self.lead(&grant, None, false);
+            }
         }
+        if options.verbose {
+            let run = self.last_run().ok().flatten();
+            notify(format_args!("skipping: {} is in progress", describe_run(run.as_ref())));
+        }
+        end(0)
+    }
+
+    fn follow(&mut self, epoch: u64, lease_left: Option<Duration>) -> Result<Step, NoLead> {
+        let store = &self.slot.store;
         let following = *self.following.get_or_insert(epoch);
         self.outdated_epoch.get_or_insert(epoch);
         let mut pause =
@@ -542,10 +558,6 @@ impl Waiter<'_> {
         let printer = (!self.options.no_capture).then_some(&mut self.printer);
         self.spool.as_mut().map_or(Ok(None), |spool| spool.show(printer))
     }
-}
-
-fn describe_run(run: Option<&Run>) -> String {
-    run.map_or_else(|| "an earlier run".into(), |run| format!("the run on {run}"))
 }
 
 fn fail_as_unknown<T>(lost: Option<&Run>) -> Result<T, NoLead> {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::after;
 use super::exit::{is_interactive, notify};
 use super::options::Options;
-use super::record::Run;
+use super::record::{Run, describe_run};
 
 /// How long a command waits before it prints where the job is running.
 const NOTICE_DELAY: Duration = Duration::from_secs(1);
@@ -53,4 +53,16 @@ impl WaitTimer {
     fn remaining(&self) -> Duration {
         self.deadline.map_or(Duration::MAX, |it| it.saturating_duration_since(Instant::now()))
     }
+}
+
+/// Returns the message of a command whose `--wait` has timed out while `run` was in progress.
+pub fn timeout_message(options: &Options, run: Option<&Run>) -> String {
+    let wait = options.wait.unwrap_or_default();
+    // A time limit does not free the key of a job with `--at-most-once`. A command with `--wait 0`
+    // has not waited, so it has no reason to suspect the job.
+    let suggests_limit =
+        !wait.is_zero() && !options.at_most_once && run.is_some_and(|run| !run.at_most_once);
+    let remedy = if suggests_limit { "; if this job can hang, give it a --time-limit" } else { "" };
+    let wait = humantime::format_duration(wait);
+    format!("timed out after waiting {wait} for {}{remedy}", describe_run(run))
 }
