@@ -33,6 +33,9 @@ pub const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_STORE_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long a call may overrun its deadline on a busy machine.
 const MARGIN: Duration = Duration::from_secs(3);
+/// The pause after a store error. A dead server fails immediately, and callers that retried without
+/// a pause would take the processor from its restart.
+const FAILURE_PAUSE: Duration = Duration::from_millis(20);
 
 pub struct Caller<'t> {
     pub table: &'t IdempotencyTable,
@@ -68,6 +71,7 @@ impl Caller<'_> {
             Err(error) => {
                 assert_eq!(error.kind(), ErrorKind::Store, "{error}");
                 self.counters.failures.fetch_add(1, Ordering::Relaxed);
+                thread::sleep(FAILURE_PAUSE);
             }
         }
         false

@@ -68,8 +68,6 @@ fn outage(fixture: &Fixture, servers: &Servers, down: &str, up: &str, loses_reco
                     let key = next.load(Ordering::Relaxed);
                     if caller.request_key(key, Duration::from_millis(300)) {
                         next.fetch_max(key + 1, Ordering::Relaxed);
-                    } else {
-                        thread::sleep(Duration::from_millis(20)); // A dead server fails immediately.
                     }
                 }
             });
