@@ -1,5 +1,5 @@
 /* Usage: durable_leases URL. Tests leases, takeover, checkpoints, HOLD and RECOVER, in memory
- * and on every store. */
+ * and on every store, and the warning about a lead that hangs. */
 #define _POSIX_C_SOURCE 200809L
 #include "durable.h"
 
@@ -188,6 +188,111 @@ static void expired_lead_is_valid_until_takeover(void)
     onceflight_table_free(table);
 }
 
+/* Ways to wait for a key briefly. Each returns whether the caller got the lead, which it
+ * then cancels or abandons. */
+typedef int (*impatient_caller)(const onceflight_table *, onceflight_request);
+
+static int blocks_briefly(const onceflight_table *table, onceflight_request request)
+{
+    onceflight_lead lead = 0;
+    onceflight_response *response = NULL;
+    request.timeout_ms = 1;
+    if (onceflight_begin_request(table, &request, &lead, &response) != ONCEFLIGHT_LEAD)
+        return 0;
+    (void)onceflight_cancel(table, lead);
+    return 1;
+}
+
+static int leaves_the_queue(const onceflight_table *table, onceflight_request request)
+{
+    onceflight_queue *queue = NULL;
+    onceflight_event event = ONCEFLIGHT_EVENT_INIT;
+    int32_t outcome;
+    REQUIRE(onceflight_queue_new(&queue) == ONCEFLIGHT_OK);
+    outcome = onceflight_begin_async(table, &request, queue, 1, &event.lead, &event.response);
+    if (outcome == ONCEFLIGHT_PENDING && onceflight_queue_next(queue, 20, &event) == ONCEFLIGHT_OK)
+        outcome = event.outcome;
+    (void)onceflight_queue_leave(queue, 1);
+    if (outcome == ONCEFLIGHT_LEAD)
+        (void)onceflight_cancel(table, event.lead);
+    onceflight_queue_free(queue);
+    return outcome == ONCEFLIGHT_LEAD;
+}
+
+static int frees_the_batch(const onceflight_table *table, onceflight_request request)
+{
+    onceflight_batch *batch = NULL;
+    size_t place = 0, count = 0;
+    int32_t outcome;
+    REQUIRE(onceflight_batch_new(table, &request, 1, &batch) == ONCEFLIGHT_OK);
+    outcome = onceflight_batch_next(batch, 1, &place, &count);
+    onceflight_batch_free(batch);
+    return outcome == ONCEFLIGHT_LEAD;
+}
+
+static const impatient_caller impatient_callers[] = {blocks_briefly, leaves_the_queue, frees_the_batch};
+
+#define CALLERS (sizeof impatient_callers / sizeof impatient_callers[0])
+#define LOG_WAIT_AFTER_MS 100
+
+/* Takes the log's next warning about a long wait, if one arrives in time. */
+static int next_long_wait(uint64_t timeout_ms, char *line, size_t capacity)
+{
+    size_t size = capacity;
+    while (onceflight_log_next(timeout_ms, line, &size) == ONCEFLIGHT_OK) {
+        if (strstr(line, " s for a key") != NULL)
+            return 1;
+        size = capacity;
+    }
+    return 0;
+}
+
+/* With a store, the leader has its own table, like another process. */
+static void expect_one_warning(impatient_caller leads, int at_most_once)
+{
+    onceflight_table *table = opened_with(onceflight_options_set_log_wait_after_ms, LOG_WAIT_AFTER_MS,
+                                          onceflight_options_set_at_most_once, (uint64_t)at_most_once);
+    onceflight_table *leaders = in_memory() ? table : opened();
+    const onceflight_request request = request_for(new_key());
+    const onceflight_lead hung = lead_for_request(leaders, request);
+    char line[1024];
+    while (next_long_wait(0, line, sizeof line))
+        continue;
+    do
+        REQUIRE(!leads(table, request));
+    while (!next_long_wait(0, line, sizeof line));
+    CHECK((strstr(line, "the option lease") == NULL) == at_most_once);
+    CHECK(!leads(table, request));
+    CHECK(!next_long_wait(LOG_WAIT_AFTER_MS, line, sizeof line));
+    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(leaders, hung));
+    if (leaders != table)
+        onceflight_table_free(leaders);
+    onceflight_table_free(table);
+}
+
+static void hung_lead_is_logged_once_although_callers_give_up(void)
+{
+    size_t way;
+    for (way = 0; way < CALLERS; way++)
+        expect_one_warning(impatient_callers[way], 0);
+    expect_one_warning(blocks_briefly, 1);
+}
+
+static void impatient_caller_replaces_hung_lead_after_its_lease(void)
+{
+    onceflight_table *table = opened();
+    size_t way;
+    for (way = 0; way < CALLERS; way++) {
+        const char *key = new_key();
+        onceflight_request request = request_for(key);
+        request.lease_ms = 50;
+        (void)lead_for_request(table, request);
+        while (!impatient_callers[way](table, request_for(key)))
+            continue;
+    }
+    onceflight_table_free(table);
+}
+
 int main(int argc, char **argv)
 {
     REQUIRE(has_url(argc, argv));
@@ -198,5 +303,7 @@ int main(int argc, char **argv)
     RUN(hold_returns_unknown_until_recovery);
     RUN(hold_blocks_abandoned_key);
     RUN(expired_lead_is_valid_until_takeover);
+    RUN(hung_lead_is_logged_once_although_callers_give_up);
+    RUN(impatient_caller_replaces_hung_lead_after_its_lease);
     return check_done("durable_leases");
 }

@@ -2,6 +2,7 @@
 // library's own behaviour.
 #include <csignal>
 #include <functional>
+#include <future>
 #include <string>
 #include <thread>
 
@@ -195,6 +196,59 @@ void sql_returns_statement_text()
     EXPECT(ONCEFLIGHT_E_UNSUPPORTED, thrown([] { (void)sql("memory:", "complete"); }));
 }
 
+// Calls `test` while the work of `run` hangs on another thread.
+void while_hung(const Table &table, const Request &request, const std::function<void()> &test)
+{
+    std::promise<void> started, released;
+    std::thread leader([&] {
+        (void)table.run(request, [&] {
+            started.set_value();
+            released.get_future().wait();
+            return "late";
+        });
+    });
+    started.get_future().wait();
+    test();
+    released.set_value();
+    leader.join();
+}
+
+bool logs_long_wait(Duration timeout)
+{
+    while (const auto line = next_log_line(timeout)) {
+        if (line->find(" s for a key") != std::string::npos)
+            return true;
+    }
+    return false;
+}
+
+void hung_run_is_logged_once_and_replaced_only_after_a_lease()
+{
+    const auto table = Table::open(url, Options().lease(1h).heartbeat(false).log_wait_after(100ms));
+    const auto runs = [&](Request request) {
+        request.timeout = 1ms;
+        bool has_run = false;
+        (void)thrown([&] { table.run(request, [&] { has_run = true; }); });
+        return has_run;
+    };
+    while (logs_long_wait(0ms))
+        continue;
+    const Request unlimited(new_key());
+    while_hung(table, unlimited, [&] {
+        while (!logs_long_wait(0ms))
+            REQUIRE(!runs(unlimited));
+        CHECK(!runs(unlimited) && !logs_long_wait(100ms));
+    });
+
+    const auto key = new_key();
+    Request leased(key);
+    leased.lease = 50ms;
+    while_hung(table, leased, [&] {
+        while (!runs(key))
+            continue;
+    });
+}
+
 } // namespace
 
 int main(int argc, char **argv)
@@ -209,6 +263,7 @@ int main(int argc, char **argv)
     RUN(successor_has_the_checkpoint);
     RUN(leader_receives_its_own_exception);
     RUN(queue_delivers_events);
+    RUN(hung_run_is_logged_once_and_replaced_only_after_a_lease);
     const auto sqlite = url.rfind("sqlite:", 0) == 0;
 #ifdef _WIN32
     SKIP(leader_gets_result_when_store_write_fails);

@@ -219,6 +219,12 @@ impl<K: Key, V: Value, S> OwnedLead<K, V, S> {
         self.as_lead().set_checkpoint(bytes)
     }
 
+    /// See [`Lead::report_progress`].
+    #[allow(dead_code, reason = "only optional features stream their responses")]
+    pub(crate) fn report_progress(&self) {
+        self.as_lead().report_progress();
+    }
+
     /// Returns a borrowed lead that does not abandon the flight when it is dropped.
     fn as_lead(&self) -> ManuallyDrop<Lead<'_, K, V>> {
         let parts = self.parts.expect("a lead that was settled is gone");

@@ -15,7 +15,7 @@ use super::{StoreBegin, StoreLead};
 use crate::error::{Error, RunError};
 use crate::idempotency::internal::{ClaimRequest, WorkOfKey, to_run_error};
 use crate::idempotency::{IdempotencyTable, Request};
-use crate::platform::clock::FOREVER;
+use crate::platform::clock::{self, FOREVER};
 use crate::store::Response;
 use crate::table::internal::{Refresh, Runtime, Share};
 use crate::table::{Outcome, Role};
@@ -115,6 +115,7 @@ impl Request<'_, '_> {
             let (key_work, timeout) =
                 (WorkOfKey::new(Arc::clone(shared), &request)?, request.timeout);
             let share = Share::new(key_work.work(), timeout)?;
+            let longest_lease = request.longest_lease(shared.config());
             let mut wait = pin!(begin(shared, request));
             let begun = poll_fn(|cx| {
                 share.poll_work(cx);
@@ -129,10 +130,12 @@ impl Request<'_, '_> {
                         // task awaited the store.
                         if refresher.policy() == Refresh::Never {
                             lead.release_unused();
+                            refresher.log_skip();
                         } else {
                             let share = Share::new(key_work.work(), Duration::ZERO)?;
                             let refresh = run_work(lead, work);
-                            refresher.spawn_task(&runtime, share, refresh, key_work);
+                            let lease_end = clock::from_now(longest_lease);
+                            refresher.spawn_task(&runtime, share, lease_end, refresh, key_work);
                         }
                         return Ok(Outcome { value: old, role: Role::Replayed });
                     }

@@ -48,8 +48,9 @@ impl Request<'_, '_> {
     /// The caller that starts the refresh therefore gets the stale response immediately, like all
     /// other callers. The new thread keeps the table open.
     ///
-    /// A table runs at most 64 refreshes in the background. At that limit, a caller receives the
-    /// stale response and does not start a refresh.
+    /// A table runs at most 64 refreshes on threads. At that limit, a caller receives the stale
+    /// response and does not start a refresh. The table logs a warning if that happens while no
+    /// refresh has finished for [`log_wait_after`](crate::idempotency::Builder::log_wait_after).
     pub fn run_detached(
         self,
         work: impl FnOnce() -> Response + Send + 'static,
@@ -299,6 +300,13 @@ impl StoreLead {
         let result = inspect(&lead);
         drop(lead.into_granted());
         result
+    }
+
+    /// Reports that the lead's stream has produced an item, so that a long wait counts from now.
+    /// This method doesn't call the store, so followers in other processes are not affected.
+    #[allow(dead_code, reason = "only optional features stream their responses")]
+    pub(crate) fn report_progress(&self) {
+        self.table.0.report_progress(self.granted().id);
     }
 
     /// Returns the table's maximum response length.

@@ -234,9 +234,10 @@ pub unsafe extern "C" fn onceflight_options_set_lease_ms(
     unsafe { set(options, "lease_ms", value) }
 }
 
-/// Sets how long a caller may wait before the library logs a warning; see onceflight_log_next. With
-/// ONCEFLIGHT_FOREVER, the table logs no such warnings and starts no thread to monitor waits.
-/// Default: 30 seconds.
+/// Sets how long callers may wait for the same lead before the library logs one warning; see
+/// onceflight_log_next. The time counts from the first caller that waited, even if that one has
+/// given up. Callers with a timeout of 0 do not count. With ONCEFLIGHT_FOREVER, the table logs no
+/// such warnings and starts no thread to monitor waits. Default: 30 seconds.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_log_wait_after_ms(
     options: *mut onceflight_options,

@@ -87,8 +87,12 @@ impl Builder {
         /// is retried for this long.
         store_timeout(timeout: Duration) = store_timeout;
 
-        /// Sets how long a caller waits before the table logs the wait, naming the leader.
-        /// `Duration::MAX` disables this logging.
+        /// Sets how long this process's callers wait for the same lead before the table logs one
+        /// warning, which names the leader. The time counts from the first caller that waited, even
+        /// if that one has given up. Callers with a timeout of zero don't count.
+        ///
+        /// The table also warns if it skips a background refresh while none has finished for this
+        /// long. `Duration::MAX` disables both warnings.
         log_wait_after(time: Duration) = log_wait_after;
 
         /// Limits the number of keys that this process leads concurrently. Further callers get
@@ -138,6 +142,15 @@ impl Builder {
     /// `on_lease_expired(OnLeaseExpired::Hold)`.
     pub fn at_most_once(self) -> Self {
         self.on_lease_expired(OnLeaseExpired::Hold)
+    }
+
+    /// Replaces the clause with which the warning about a long wait names the setting that limits
+    /// the work. It is for the `onceflight` command, whose flags have other names. An empty text
+    /// omits the clause.
+    #[doc(hidden)]
+    pub fn limit_advice(mut self, advice: &'static str) -> Self {
+        self.config.custom_limit_advice = Some(advice);
+        self
     }
 
     /// Opens a table over the store with this URL; see [`store::open`](crate::store::open). Within

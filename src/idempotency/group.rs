@@ -27,8 +27,8 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::clock::Timestamp;
 use crate::store::{RecordId, RecordKey, Response, Token};
 use crate::table::internal::{
-    BeginOutcome, BytesKey, Completion, Granted, MemoryTable, Settle, SharedValue, TableConfig,
-    lead_id,
+    BeginOutcome, BytesKey, Completion, Granted, MemoryTable, RemoteLead, Settle, SharedValue,
+    TableConfig, lead_id,
 };
 
 const SHARDS: usize = 64;
@@ -87,7 +87,6 @@ pub(crate) struct SequencedOutcome {
 
 /// The right to query the store for a group. When a permit is dropped, the next follower receives
 /// it.
-#[allow(clippy::struct_excessive_bools)] // They are independent observations, not a state.
 pub(crate) struct ClaimPermit {
     groups: Arc<LocalGroups>,
     /// The group's ID, or 0 once the permit is consumed.
@@ -109,8 +108,8 @@ pub(crate) struct ClaimPermit {
     pub is_locked: bool,
     /// When the current series of failed store requests began.
     pub failing_since: Option<Timestamp>,
-    /// Whether the holder has waited for another process.
-    has_waited: bool,
+    /// The lead of another process that the holder has waited for most recently.
+    remote: Option<Arc<RemoteLead>>,
 }
 
 impl LocalGroups {
@@ -121,6 +120,7 @@ impl LocalGroups {
             max_in_flight: usize::MAX,
             max_waiters: config.max_waiters,
             log_wait_after: config.log_wait_after,
+            custom_limit_advice: Some(config.limit_advice()),
             ..TableConfig::default()
         };
         Self {
@@ -242,7 +242,7 @@ impl ClaimPermit {
             subscription: None,
             is_locked: false,
             failing_since: None,
-            has_waited: false,
+            remote: None,
         };
         if granted.attempt > 1
             && let Ok(details) = groups.flights.details(granted.id)
@@ -285,18 +285,24 @@ impl ClaimPermit {
         }
     }
 
-    /// Marks the group as waiting for another process. The wait is logged if it lasts until
-    /// `log_at`.
-    pub fn mark_waiting(&mut self, log_at: Timestamp) {
-        if !mem::replace(&mut self.has_waited, true) {
-            self.groups.flights.set_remote_wait(lead_id(self.group), Some(log_at));
+    /// Marks the group as waiting for another process. The wait is logged when `remote` becomes
+    /// overdue, or if it lasts until `log_at`.
+    pub fn mark_waiting(&mut self, remote: &Arc<RemoteLead>, log_at: Timestamp) {
+        if !self.remote.as_ref().is_some_and(|known| Arc::ptr_eq(known, remote)) {
+            self.remote = Some(Arc::clone(remote));
+            self.groups.flights.begin_remote_wait(lead_id(self.group), remote, log_at);
         }
+    }
+
+    /// Logs a lead that the holder has found in another process, if that lead is overdue.
+    pub fn log_if_overdue(&self, remote: &RemoteLead) {
+        self.groups.flights.check_remote_lead(lead_id(self.group), remote);
     }
 
     /// Undoes [`mark_waiting`](Self::mark_waiting), whichever holder of the permit called it.
     pub fn mark_leading(&self) {
-        if self.has_waited || !self.is_first {
-            self.groups.flights.set_remote_wait(lead_id(self.group), None);
+        if self.remote.is_some() || !self.is_first {
+            self.groups.flights.end_remote_wait(lead_id(self.group));
         }
     }
 

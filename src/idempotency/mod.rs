@@ -12,6 +12,7 @@
 // | `forgets.rs` | the last `forget` of each key that has a local caller or lead |
 // | `leases/` | the leads of this process: state machine, registry, driver, heartbeat, housekeeper |
 // | `listener.rs` | notifications about records that other processes settle |
+// | `remote_leads.rs`, `generations.rs` | since when callers have waited for other processes, in bounded memory |
 // | `hook.rs` | the extension point for protocols that need more than one record per request |
 // | `stale.rs`, `aux_keys.rs` | copies of outdated responses, and the keys of auxiliary records |
 // | `replace.rs`, `baselines.rs` | replaces a stored response atomically, for the C ABI |
@@ -25,6 +26,7 @@ mod blocking;
 mod builder;
 mod claim;
 mod forgets;
+mod generations;
 mod group;
 mod hook;
 mod lead;
@@ -32,6 +34,7 @@ mod leases;
 mod listener;
 mod notify;
 mod pool;
+mod remote_leads;
 mod replace;
 mod request;
 mod scopes;

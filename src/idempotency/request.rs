@@ -380,6 +380,13 @@ impl ClaimRequest {
         Ok(staleness.is_set().then(|| Arc::new(Renewal::new(staleness, key.id(), &table.backoffs))))
     }
 
+    /// Returns the longest time for which this request's lead can keep its lease, unless the leader
+    /// renews that lease itself.
+    pub fn longest_lease(&self, config: &TableConfig) -> Duration {
+        let renewed_for = if config.heartbeat { config.max_lead } else { Duration::ZERO };
+        renewed_for.saturating_add(self.lease.unwrap_or(FOREVER))
+    }
+
     pub(super) fn accepts_outdated(&self) -> bool {
         self.renewal.is_some() && !self.replaces
     }

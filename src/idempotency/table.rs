@@ -12,6 +12,7 @@ use super::group::LocalGroups;
 use super::leases::{Heartbeat, Housekeeper, LeadDriver};
 use super::listener::Listener;
 use super::pool::WorkerPool;
+use super::remote_leads::RemoteLeads;
 use super::stale::Backoffs;
 use crate::error::{Error, ErrorKind};
 use crate::hash::RandomState;
@@ -21,7 +22,7 @@ use crate::store::health::StoreHealth;
 use crate::store::legacy::ReusedKeyWarning;
 use crate::store::{self, RecordKey, Store, Undecided};
 use crate::table::Stats;
-use crate::table::internal::{Refresher, SharedWork, TableConfig};
+use crate::table::internal::{Refresher, SharedWork, TableConfig, lead_id};
 
 pub(crate) struct StoreTable {
     pub store: Arc<dyn Store>,
@@ -43,6 +44,7 @@ pub(crate) struct StoreTable {
     pub(super) work: Mutex<WorkByKey>,
     pub refresher: Refresher,
     pub(super) backoffs: Arc<Backoffs>,
+    pub(super) remote_leads: RemoteLeads,
     pub(super) baselines: Baselines,
     /// The number of claims that wait for another connection's transaction.
     pub(super) lock_waiters: AtomicUsize,
@@ -112,6 +114,8 @@ impl StoreTable {
         });
         Arc::new(Self {
             store,
+            refresher: Refresher::new(config.log_wait_after),
+            remote_leads: RemoteLeads::new(config.log_wait_after),
             config,
             driver,
             pool,
@@ -124,13 +128,17 @@ impl StoreTable {
             hasher: RandomState::new(),
             pending: Mutex::new(Some(HashMap::new())),
             work: Mutex::default(),
-            refresher: Refresher::default(),
             backoffs: Arc::default(),
             baselines: Baselines::default(),
             lock_waiters: AtomicUsize::new(0),
             attachment: Mutex::new(attachment),
             handles: AtomicUsize::new(1),
         })
+    }
+
+    /// Restarts the time for which this process's callers have followed a lead.
+    pub fn report_progress(&self, lead: u64) {
+        self.groups.flights.report_progress(lead_id(lead));
     }
 
     pub fn config(&self) -> &TableConfig {

@@ -23,6 +23,7 @@ use super::table::StoreTable;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock;
 use crate::store::{Claimed, Held, RecordKey, Release, Response, Settled, Transaction};
+use crate::table::internal::RemoteLead;
 
 /// The outcome of [`Request::claim_in`].
 ///
@@ -132,6 +133,8 @@ impl<'t> Request<'t, '_> {
         let (shared, mut request) = (self.shared(), self.claim_request()?);
         let store = store_of::<T>(shared)?;
         let log_wait_at = clock::from_now(shared.config.log_wait_after);
+        // No lease ends a lead inside a transaction.
+        shared.groups.flights.omit_limit_advice();
         let mut permit = match ClaimAttempt::new(shared, request.clone(), None).acquire_permit()? {
             Acquired::Permit(permit) => permit,
             Acquired::Outcome(begun) => return Ok(BeginIn::without_lead(begun)),
@@ -148,9 +151,15 @@ impl<'t> Request<'t, '_> {
             return begun.map(BeginIn::without_lead);
         }
         // The claim blocks for as long as another transaction has locked the key.
-        permit.mark_waiting(log_wait_at);
+        let blocked = Arc::new(RemoteLead::new(log_wait_at, false));
+        permit.mark_waiting(&blocked, log_wait_at);
         let writer = &mut TransactionWriter { tx, store };
-        let (claimed, hook) = claim_in_transaction(shared, writer, &mut request, &permit)?;
+        let result = claim_in_transaction(shared, writer, &mut request, &permit);
+        let is_locked = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout);
+        if is_locked && !blocked.is_logged() && !request.timeout.is_zero() {
+            permit.log_if_overdue(&shared.remote_leads.observe(request.key.id(), None));
+        }
+        let (claimed, hook) = result?;
         match claimed {
             Claimed::Lead(grant) => {
                 shared.driver.counters.count_lead(grant.attempt, grant.taken_over);

@@ -116,7 +116,7 @@ enum Output {
 impl Node {
     /// Creates a node from a new or restored table.
     pub fn new(sessions: SessionTable) -> Self {
-        let flights = DedupTable::new();
+        let flights = DedupTable::builder().limit_advice("").build();
         let (sessions, proposals) =
             (Mutex::new(Sessions::new(sessions)), Mutex::new(HashMap::new()));
         let (behind, reports_leadership) = (AtomicBool::new(false), AtomicBool::new(false));

@@ -277,6 +277,13 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 )?;
                 if let Some(response) = found.replay(false) {
                     local.counters.replayed.increment();
+                    if found.is_refresh_refused(&request.options)
+                        && self.refresher.is_stalled()
+                        && shard.find_flight(hash, query).is_none()
+                    {
+                        drop((shard, local));
+                        self.refresher.log_skip();
+                    }
                     return Ok(MemoryBegin::Replayed(response));
                 }
                 lookup = Some(Box::new(found));
@@ -423,6 +430,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         entry.thread = mark(options.thread);
         let extras = entry.extras_or_new(&self.defaults);
         (extras.options, extras.fence) = (options, 0);
+        extras.waits.restart();
         self.update_timer(entry, false);
         match reason {
             Reason::Cancelled => local.counters.promotions.increment(),
@@ -460,7 +468,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let slot = shard.entries.find(hash, |entry| entry.has_follower(state.id()))?;
         let entry = shard.entries.at(slot);
         let (flight, extras) = (entry.flight, entry.extras()?);
-        let is_endless = flight.until() == NEVER && extras.remote_wait.is_none();
+        let is_endless = flight.until() == NEVER && !extras.waits.awaits_other_process();
         let is_led = matches!(flight.stage(), FlightStage::Led(_));
         (is_led && is_endless && !has_promised(entry.thread)).then(|| serial_of(entry.thread))
     }
@@ -485,8 +493,14 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 
     /// Removes a follower from the queue. If the follower has an offer, the offer moves to the next
     /// follower. Returns `false` if the follower was already removed, in which case its outcome is
-    /// available.
-    pub(super) fn leave(&self, hash: u32, state: &FollowerState, timed_out: bool) -> bool {
+    /// available. Only a follower that `has_waited` counts towards a long wait.
+    pub(super) fn leave(
+        &self,
+        hash: u32,
+        state: &FollowerState,
+        timed_out: bool,
+        has_waited: bool,
+    ) -> bool {
         let mut deferred = Deferred::default();
         let local = self.threads.local();
         let mut shard = self.shards.lock(hash);
@@ -495,7 +509,11 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             return false;
         };
         let entry = shard.entries.at(slot);
-        entry.extras_or_new(&self.defaults).followers.0.remove(&id);
+        let extras = entry.extras_or_new(&self.defaults);
+        let follower = extras.followers.0.remove(&id);
+        if let Some(follower) = follower.filter(|_| has_waited) {
+            self.record_departure(&mut extras.waits, follower.log_at);
+        }
         if entry.flight.is_offered_to(id) {
             self.apply(&local, &mut shard.entries, slot, FlightEvent::PassOn, None, &mut deferred);
         } else {

@@ -79,8 +79,12 @@ impl<K, V, S> Builder<K, V, S> {
         /// Sets the maximum time for which the heartbeat renews a lease.
         max_lead(max: Duration) = max_lead;
 
-        /// Sets how long a follower waits before the table logs a warning. The warning names the
-        /// leader's thread. `Duration::MAX` disables the warning.
+        /// Sets how long callers wait for the same lead before the table logs one warning, which
+        /// names the leader's thread. The time counts from the first follower, even if that one has
+        /// given up. Callers with a timeout of zero do not count.
+        ///
+        /// The table also warns if it skips a background refresh while none has finished for this
+        /// long. `Duration::MAX` disables both warnings.
         log_wait_after(time: Duration) = log_wait_after;
 
         /// Sets the maximum number of keys in flight. Further keys are rejected with
@@ -221,6 +225,15 @@ impl<K, V, S> Builder<K, V, S> {
             hasher,
             is_max_bytes_set: self.is_max_bytes_set,
         }
+    }
+
+    /// Replaces the clause with which the warning about a long wait names the setting that limits
+    /// the work. It is for a table inside another API, whose users cannot set its lease. An empty
+    /// text omits the clause.
+    #[cfg_attr(onceflight_shuttle, allow(dead_code, reason = "models have no such table"))]
+    pub(crate) fn limit_advice(mut self, advice: &'static str) -> Self {
+        self.config.custom_limit_advice = Some(advice);
+        self
     }
 
     /// Creates the table.

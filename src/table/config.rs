@@ -66,6 +66,8 @@ pub(crate) struct TableConfig {
     pub max_lead: Duration,
     pub offer: Duration,
     pub log_wait_after: Duration,
+    /// Replaces the result of [`Self::limit_advice`], for a table inside another API.
+    pub custom_limit_advice: Option<&'static str>,
     pub max_in_flight: usize,
     pub max_waiters: usize,
     pub on_cancel: OnCancel,
@@ -97,6 +99,7 @@ impl Default for TableConfig {
             max_lead: FOREVER,
             offer: Duration::from_secs(5),
             log_wait_after: Duration::from_secs(30),
+            custom_limit_advice: None,
             max_in_flight: 1 << 20,
             max_waiters: 1 << 14,
             on_cancel: OnCancel::default(),

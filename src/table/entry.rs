@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::flight::{Flight, FlightStage, FollowerQueue, LeadId, Staleness};
+use super::long_waits::WaitHistory;
 use super::policy::Policy;
 use super::waiters::{FollowerState, Waiters};
 use crate::platform::clock::{NEVER, Nanos, Timestamp};
@@ -92,10 +93,7 @@ pub(super) struct Extras<K, R> {
     pub fence: u64,
     /// The timer for `FlightEvent::Time`, with its due time and its lead.
     pub timer_key: Option<(Timestamp, LeadId, TimerKey)>,
-    /// The time at which to log the leader's wait, if the leader is waiting for another process.
-    pub remote_wait: Option<Timestamp>,
-    /// The last attempt that `long_waits.rs` has logged.
-    pub logged: u32,
+    pub waits: WaitHistory,
     /// If this flight refreshes a stale result, this is the ID of the lead that produced the
     /// result. See `stale.rs`.
     pub replaces: Option<LeadId>,
@@ -115,8 +113,7 @@ impl<K, R> Extras<K, R> {
             note: None,
             fence: 0,
             timer_key: None,
-            remote_wait: None,
-            logged: 0,
+            waits: WaitHistory::new(),
             replaces: None,
             dormant: None,
         }

@@ -49,6 +49,9 @@ pub(crate) struct Waiter<K: StoredKey, R: StoredResponse> {
     /// Returns whether this follower can receive an error of its leader's work.
     accepts_error: fn(&WorkError) -> bool,
     is_paused: bool,
+    /// Whether the caller has tried to wait. A caller of `try_begin` may only be checking whether
+    /// the key is in flight, which does not count towards a long wait.
+    has_waited: bool,
     done: bool,
 }
 
@@ -74,6 +77,7 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
             timer_key,
             accepts_error,
             is_paused: false,
+            has_waited: true,
             done,
         };
         waiter.table.watch_waits();
@@ -193,7 +197,7 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
             if let Some(granted) = self.table.accept(self.folded(), &self.state) {
                 return Ok(self.finish_with_lead(granted));
             }
-            if self.table.leave(self.folded(), &self.state, late) {
+            if self.table.leave(self.folded(), &self.state, late, late && self.has_waited) {
                 self.finish();
                 return Err(error);
             }
@@ -312,6 +316,7 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
     pub fn watch(&mut self, waker: Arc<dyn Waker>) {
         self.waiters.watch(&self.state, &waker);
         self.waker = Some(waker);
+        self.has_waited = true;
     }
 }
 
@@ -324,7 +329,7 @@ impl<K: StoredKey, R: StoredResponse> Drop for Waiter<K, R> {
         }
         if !self.done {
             self.finish();
-            self.table.leave(self.folded(), &self.state, false);
+            self.table.leave(self.folded(), &self.state, false, self.has_waited);
         }
     }
 }
@@ -402,8 +407,9 @@ where
 {
     pub(super) fn new(
         table: &'t DedupTable<K, V, S>,
-        waiter: Waiter<TypedKey<K>, SharedValue<V>>,
+        mut waiter: Waiter<TypedKey<K>, SharedValue<V>>,
     ) -> Self {
+        waiter.has_waited = false;
         Self { table, waiter, channel: OnceCell::new() }
     }
 
@@ -423,6 +429,7 @@ where
     #[cfg(feature = "ureq")]
     pub(crate) fn wait_within(mut self, timeout: Duration) -> Result<Begin<'t, K, V>, Error> {
         self.check_unused()?;
+        self.waiter.has_waited |= !timeout.is_zero();
         let outcome = self.waiter.wait(clock::after(clock::span(timeout)), true)?;
         Ok(self.wrap_outcome(outcome))
     }
@@ -440,6 +447,7 @@ where
         if let Some(receiver) = self.channel.get() {
             let _ = receiver.try_recv();
         }
+        self.waiter.has_waited |= !timeout.is_zero();
         let outcome = self.waiter.wait(clock::after(clock::span(timeout)), false)?;
         Ok(self.wrap_outcome(outcome))
     }

@@ -14,7 +14,7 @@ use super::values::{Hooks, ValueTable};
 use super::work::SharedWork;
 use super::{DedupTable, Key, Role, Value};
 use crate::error::{Error, ErrorKind, RunError};
-use crate::platform::clock::{self, Nanos};
+use crate::platform::clock::{self, Nanos, Timestamp};
 
 /// The handle of the caller that must do the work for a key.
 ///
@@ -243,6 +243,11 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
         if self.table.is_forked() { 0 } else { self.table.waiting(self.parts.id) }
     }
 
+    /// Reports that the lead's stream has produced an item, so that a long wait counts from now.
+    pub(crate) fn report_progress(&self) {
+        self.table.report_progress(self.parts.id);
+    }
+
     /// Returns the [stale](crate::Builder::stale_for) value that this lead is refreshing, so that
     /// the leader can respond immediately and do the work afterwards.
     pub fn stale(&self) -> Option<V>
@@ -314,6 +319,11 @@ impl<K: Key, V: Value> DetachedLead<K, V> {
     /// that no follower can reach.
     pub fn work(&self) -> Arc<SharedWork> {
         self.table.work(self.parts.id).unwrap_or_default()
+    }
+
+    /// Returns the time at which the lease ends.
+    pub fn lease_end(&self) -> Timestamp {
+        self.table.lease_end(self.parts.id)
     }
 
     /// Takes the lead in order to settle it.

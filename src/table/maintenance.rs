@@ -66,6 +66,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             let Some(slot) = waits else { return };
             let entry = shard.entries.at(slot);
             let extras = entry.extras_or_new(&self.defaults);
+            self.record_departure(&mut extras.waits, extras.followers.0[&id].log_at);
             let state = extras.followers.time_out(id);
             deferred.timed_out = extras.waiters.clone().zip(state);
             self.update_timer(entry, false);

@@ -36,6 +36,7 @@ mod policy;
 mod popularity;
 mod refresh;
 mod refresh_driver;
+mod refresh_limit;
 mod request;
 mod run_async;
 mod settle;
@@ -92,6 +93,7 @@ pub(crate) mod internal {
     pub(crate) use super::entry::{LeadOptions, Refresh, StoredResponse};
     pub(crate) use super::flight::Staleness;
     pub(crate) use super::follower::Waiter;
+    pub(crate) use super::long_waits::RemoteLead;
     pub(crate) use super::refresh::{Refresher, Runtime};
     pub(crate) use super::settle::Settle;
     pub(crate) use super::shared::SharedValue;

@@ -2,20 +2,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use super::entry::Refresh;
 use super::refresh_driver::RefreshDriver;
+use super::refresh_limit::RefreshLimit;
 use super::work::Share;
-
-/// The limit on background refreshes in one table. At the limit, callers receive the stale result
-/// without starting a refresh. The check is not atomic, so concurrent callers may each exceed the
-/// limit by one.
-const MAX_RUNNING: usize = 64;
+use crate::platform::clock::{NEVER, Timestamp};
 
 /// Starts and counts the background refreshes of one table.
-#[derive(Default)]
 pub(crate) struct Refresher {
-    running: Arc<AtomicUsize>,
+    limit: Arc<RefreshLimit>,
     /// The number of running refreshes that were spawned on a current-thread runtime.
     assisted: Arc<AtomicUsize>,
 }
@@ -37,10 +34,24 @@ impl Drop for Running {
 }
 
 impl Refresher {
+    pub fn new(log_wait_after: Duration) -> Self {
+        Self { limit: Arc::new(RefreshLimit::new(log_wait_after)), assisted: Arc::default() }
+    }
+
     /// Returns the policy for a caller that would refresh in the background.
+    #[inline]
     pub fn policy(&self) -> Refresh {
-        let has_capacity = self.running.load(Ordering::Relaxed) < MAX_RUNNING;
-        if has_capacity { Refresh::BackOff } else { Refresh::Never }
+        if self.limit.has_capacity() { Refresh::BackOff } else { Refresh::Never }
+    }
+
+    /// See [`RefreshLimit::is_stalled`].
+    pub fn is_stalled(&self) -> bool {
+        self.limit.is_stalled()
+    }
+
+    /// See [`RefreshLimit::log_skip`].
+    pub fn log_skip(&self) {
+        self.limit.log_skip();
     }
 
     /// Returns whether any refresh needs help from callers. If none does, a cache hit need not look
@@ -52,16 +63,17 @@ impl Refresher {
     /// Calls `refresh` on a new thread. If the thread cannot be started, `refresh` is dropped with
     /// its lead, and the refresh counts as failed.
     pub fn spawn_thread(&self, refresh: impl FnOnce() + Send + 'static) {
-        let running = Running::count(&self.running);
+        let slot = self.limit.acquire(NEVER);
         // `signals::spawn` would block all signals, and any child process of the user's work would
         // inherit that mask.
         let _ = std::thread::Builder::new().name("onceflight-renew".into()).spawn(move || {
-            let _running = running;
+            let _slot = slot;
             refresh();
         });
     }
 
-    /// Makes `refresh` the shared work of its key, and spawns a task that polls it.
+    /// Makes `refresh` the shared work of its key, and spawns a task that polls it. The refresh's
+    /// lease ends at `lease_end`.
     ///
     /// Later callers of the key poll the work too, because `runtime` may be idle (see
     /// `refresh_driver.rs`). `guard` is dropped when the task ends.
@@ -69,14 +81,15 @@ impl Refresher {
         &self,
         runtime: &Runtime,
         share: Share,
+        lease_end: Timestamp,
         refresh: impl Future<Output = T> + Send + 'static,
         guard: impl Send + 'static,
     ) {
-        let running = Running::count(&self.running);
+        let slot = self.limit.acquire(lease_end);
         let driver = runtime.is_current_thread().then(|| RefreshDriver::new(runtime.clone()));
         let assisted = driver.is_some().then(|| Running::count(&self.assisted));
         let refresh = async move {
-            let _running = (running, assisted);
+            let _counted = (slot, assisted);
             refresh.await;
         };
         let task = share.start(refresh, driver);

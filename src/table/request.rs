@@ -254,8 +254,9 @@ where
     /// Like [`run`](Self::run), but refreshes a [stale](Self::stale_for) value on a background
     /// thread, so this caller also receives the old value immediately.
     ///
-    /// A table runs up to 64 refreshes in the background. At that limit, callers receive the stale
-    /// value without starting a refresh.
+    /// A table runs up to 64 refreshes on threads. At that limit, callers receive the stale value
+    /// without starting a refresh. The table logs a warning if that happens while no refresh has
+    /// finished for [`log_wait_after`](crate::Builder::log_wait_after).
     ///
     /// ```
     /// use onceflight::DedupTable;

@@ -191,7 +191,9 @@ where
                     && let Some(runtime) = Runtime::current()
                 {
                     let share = Share::new(lead.work(), Duration::ZERO)?;
-                    table.table.refresher.spawn_task(&runtime, share, attempt(lead, work), ());
+                    let lease_end = lead.lease_end();
+                    let refresh = attempt(lead, work);
+                    table.table.refresher.spawn_task(&runtime, share, lease_end, refresh, ());
                     return Ok(Outcome { value: old, role: Role::Replayed });
                 }
                 let share = Share::new(lead.work(), FOREVER)?;

@@ -16,7 +16,7 @@ use super::table::{Deferred, MemoryTable};
 use super::waiters::{FollowerOutcome, WorkError};
 use super::work::SharedWork;
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, NEVER, Nanos, Timestamp};
+use crate::platform::clock::{self, Nanos, Timestamp};
 
 /// The ways to end a lead without caching a response. All kinds of table use this type.
 pub(crate) enum Settle<R> {
@@ -183,7 +183,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 
     /// Calls `change` under the shard lock with the flight's extras and attempt number. The result
     /// of `change` is returned, so that it is dropped after the shard is unlocked.
-    fn with_extras<T>(
+    pub(super) fn with_extras<T>(
         &self,
         lead: LeadId,
         change: impl FnOnce(&mut Extras<K, R>, u32) -> T,
@@ -225,16 +225,10 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Some(Arc::clone(waiters.work()))
     }
 
-    /// Records that the leader is waiting for another process, and that a warning must be logged if
-    /// the wait lasts until `log_at`. `None` records the end of the wait.
-    pub fn set_remote_wait(&self, lead: LeadId, log_at: Option<Timestamp>) {
-        let _ = self.with_extras(lead, |extras, _| {
-            if log_at.is_none() {
-                extras.logged = 0; // The followers now wait for a different leader.
-            }
-            extras.remote_wait = log_at;
-        });
-        self.schedule_wait_check(log_at.unwrap_or(NEVER));
+    /// Returns the time at which a lead's lease ends, or the current time if it is superseded.
+    pub(super) fn lease_end(&self, lead: LeadId) -> Timestamp {
+        let found = self.find_lead(lead);
+        found.map_or_else(clock::now, |(mut shard, slot)| shard.entries.at(slot).flight.until())
     }
 
     /// Records the failure message of this attempt.

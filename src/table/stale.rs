@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use super::backoff::Backoff;
 use super::cached::{CachedEntry, Freshness};
-use super::entry::{Entry, LeadOptions, StoredKey, StoredResponse};
+use super::entry::{Entry, LeadOptions, Refresh, StoredKey, StoredResponse};
 use super::flight::{Age, LeadId, Staleness};
 use super::shards::Shard;
 use super::slab::Slab;
@@ -45,6 +45,11 @@ impl<R: Clone> CacheLookup<R> {
         let backoff = cached.freshness().map(|freshness| freshness.backoff).unwrap_or_default();
         let skips_refresh = age == Age::Stale && backoff.skips(options.refresh, clock::now());
         Ok(Self { old, skips_refresh, made_by: cached.made_by() })
+    }
+
+    /// Returns whether the result is stale, and the caller may not start its refresh.
+    pub fn is_refresh_refused(&self, options: &LeadOptions) -> bool {
+        self.skips_refresh && options.refresh == Refresh::Never
     }
 
     /// Returns the result if the caller receives it instead of leading or following.

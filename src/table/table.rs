@@ -10,6 +10,7 @@
 //! - `reclaiming` → per-thread state (locked only by exiting threads) → shard → the window's usage
 //!   or the timer
 //! - `sweep` → the timer
+//! - shard → the schedule of `long_waits` → the timer
 //! - the window's eviction lock → shard
 
 use std::mem::take;
@@ -141,9 +142,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             shards: Shards::new(first_id),
             threads: PerThread::new(config.max_in_flight),
             window: Window::new(&config, K::ENTRY_OVERHEAD),
-            long_waits: LongWaits::new(config.log_wait_after),
+            long_waits: LongWaits::new(&config),
             dormant: DormantFlights::default(),
-            refresher: Refresher::default(),
+            refresher: Refresher::new(config.log_wait_after),
             sweep: Mutex::default(),
             earliest_loss: AtomicU64::new(NEVER),
             reclaiming: Mutex::default(),

@@ -7,11 +7,11 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use onceflight::Error;
 use onceflight::store::{
     Claim, Claimed, Heard, Held, MemoryStore, News, Record, RecordId, RecordKey, Release, Response,
     Settled, Store, Token,
 };
+use onceflight::{Error, ErrorKind};
 use parking_lot::{Condvar, Mutex, MutexGuard}; // ThreadSanitizer doesn't instrument std's locks.
 
 /// The limit on every wait for a call. Several test crates include this file, so it has its own.
@@ -45,6 +45,8 @@ pub enum Fault {
     DelayRequest(Arc<Gate>),
     /// The store applies the call, and the reply waits at the gate.
     DelayReply(Arc<Gate>),
+    /// The call times out, because another connection's transaction has locked the record.
+    Locked,
     /// The call panics.
     Panic,
 }
@@ -242,6 +244,7 @@ impl Flaky {
         let reply = match self.begin(operation, deadline) {
             None => act(&*self.store),
             Some(Fault::Fail) => Err(Error::store("injected failure")),
+            Some(Fault::Locked) => Err(ErrorKind::Timeout.into()),
             Some(Fault::Panic) => panic!("injected panic"),
             Some(Fault::LoseReply) => {
                 act(&*self.store).and(Err(Error::store("injected loss of the reply")))

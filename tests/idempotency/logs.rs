@@ -1,9 +1,11 @@
 //! Background events reach the program's logger.
 
 use std::sync::Once;
+use std::thread::{self, ThreadId};
+use std::time::Duration;
 
 use log::{LevelFilter, Log, Metadata, Record};
-use parking_lot::Mutex; // ThreadSanitizer doesn't instrument std's locks.
+use parking_lot::{Mutex, MutexGuard}; // ThreadSanitizer doesn't instrument std's locks.
 
 use test_support::polled::Task;
 
@@ -11,7 +13,7 @@ use crate::support::*;
 
 struct Logger;
 
-static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+static LINES: Mutex<Vec<(ThreadId, String)>> = Mutex::new(Vec::new());
 
 impl Log for Logger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
@@ -20,7 +22,7 @@ impl Log for Logger {
 
     fn log(&self, record: &Record<'_>) {
         if self.enabled(record.metadata()) {
-            LINES.lock().push(record.args().to_string());
+            LINES.lock().push((thread::current().id(), record.args().to_string()));
         }
     }
 
@@ -37,7 +39,50 @@ fn start_logger() {
 
 #[track_caller]
 fn wait_for_line(text: &str) {
-    wait_until(text, || LINES.lock().iter().any(|line| line.contains(text)));
+    wait_until(text, || LINES.lock().iter().any(|(_, line)| line.contains(text)));
+}
+
+/// Returns the number of messages with `text` that `call` logs on this thread.
+pub fn count_during(text: &str, call: impl FnOnce()) -> usize {
+    start_logger();
+    let own = thread::current().id();
+    let count = || {
+        LINES.lock().iter().filter(|(thread, line)| *thread == own && line.contains(text)).count()
+    };
+    let earlier = count();
+    call();
+    count() - earlier
+}
+
+/// The warnings about long waits. They name no key, so only one test at a time may cause them.
+pub struct LongWaits {
+    _exclusive: MutexGuard<'static, ()>,
+}
+
+impl LongWaits {
+    const TEXT: &str = " s for a key, which ";
+
+    pub fn capture() -> Self {
+        static EXCLUSIVE: Mutex<()> = Mutex::new(());
+        start_logger();
+        let log = Self { _exclusive: EXCLUSIVE.lock() };
+        log.take();
+        log
+    }
+
+    #[allow(clippy::unused_self, reason = "the receiver proves exclusive access")]
+    pub fn contains(&self, text: &str) -> bool {
+        LINES.lock().iter().any(|(_, line)| line.contains(Self::TEXT) && line.contains(text))
+    }
+
+    /// Removes and returns the warnings so far.
+    #[allow(clippy::unused_self, reason = "the receiver proves exclusive access")]
+    pub fn take(&self) -> Vec<String> {
+        let mut lines = LINES.lock();
+        let (taken, others) = lines.drain(..).partition(|(_, line)| line.contains(Self::TEXT));
+        *lines = others;
+        taken.into_iter().map(|(_, line)| line).collect()
+    }
 }
 
 #[test]
@@ -61,7 +106,7 @@ fn superseded_leader_is_logged() {
 
 #[test]
 fn long_wait_for_another_process_is_logged() {
-    start_logger();
+    let _log = LongWaits::capture();
     let [one, two] = processes(|table| table.log_wait_after(SHORT));
     let lead = one.begin("k").lead();
     std::thread::scope(|scope| {
@@ -76,7 +121,7 @@ fn long_wait_for_another_process_is_logged() {
 #[cfg(target_os = "linux")]
 #[test]
 fn long_local_wait_is_logged_with_the_leaders_thread() {
-    start_logger();
+    let _log = LongWaits::capture();
     let [one, two] = processes(|table| table.log_wait_after(SHORT));
     let lost = one.begin("k").lead();
     let caller = || {

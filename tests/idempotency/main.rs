@@ -21,6 +21,8 @@ mod flaky;
 mod forget;
 #[cfg(unix)]
 mod fork;
+mod hangs;
+mod hung_refreshes;
 mod invalidation;
 mod leases;
 mod limits;

@@ -7,6 +7,10 @@ use onceflight::idempotency::BeginIn;
 use onceflight::store::Response;
 use onceflight::{ErrorKind, IdempotencyTable};
 
+use crate::hangs::{LOCAL, LOG_WAIT_AFTER, PATIENCE, only_line};
+use crate::logs::LongWaits;
+use crate::support::kind;
+
 struct Ledger {
     path: std::path::PathBuf,
     _dir: TempDir,
@@ -112,4 +116,26 @@ fn transaction_of_another_store_is_rejected() {
     let mut tx = connection.transaction().unwrap();
     let error = table.request("k").claim_in(&mut tx).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
+}
+
+#[test]
+fn hung_transaction_is_logged_once_and_names_no_limit() {
+    let log = LongWaits::capture();
+    let ledger = Ledger::new();
+    let url = format!("sqlite:{}", ledger.path.display());
+    let table = IdempotencyTable::builder().log_wait_after(LOG_WAIT_AFTER).open(&url).unwrap();
+    let mut connection = ledger.connect();
+    let mut hung = connection.transaction().unwrap();
+    let Ok(BeginIn::Lead(_lead)) = table.request("k").claim_in(&mut hung) else {
+        panic!("a new key")
+    };
+    let mut other = ledger.connect();
+    let line = only_line(&log, LOCAL, || {
+        let mut tx = other.transaction().unwrap();
+        assert_eq!(
+            kind(table.request("k").timeout(PATIENCE).claim_in(&mut tx)),
+            ErrorKind::Timeout
+        );
+    });
+    assert!(!line.contains("the option"), "{line}");
 }

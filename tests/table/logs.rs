@@ -38,6 +38,14 @@ pub fn lines_with(text: &str) -> Vec<String> {
     lines.iter().map(|(_, line)| line).filter(|line| line.contains(text)).cloned().collect()
 }
 
+/// Calls `work` on a thread with this name, which the messages about its leads contain.
+#[cfg(target_os = "linux")]
+pub fn on_thread(name: &str, work: impl FnOnce() + Send) {
+    thread::scope(|scope| {
+        thread::Builder::new().name(name.into()).spawn_scoped(scope, work).unwrap().join().unwrap();
+    });
+}
+
 /// Returns the number of messages with `text` that `call` logs on this thread.
 pub fn count_during(text: &str, call: impl FnOnce()) -> usize {
     start();

@@ -4,7 +4,7 @@
 use std::sync::Barrier;
 use std::thread;
 
-use crate::logs::{self, lines_with};
+use crate::logs::{self, lines_with, on_thread};
 use crate::support::*;
 
 fn table() -> Table {
@@ -14,12 +14,6 @@ fn table() -> Table {
 
 fn wait_for_lines(count: usize, text: &str) {
     wait_until(text, || lines_with(text).len() >= count);
-}
-
-fn on_thread(name: &str, work: impl FnOnce() + Send) {
-    thread::scope(|scope| {
-        thread::Builder::new().name(name.into()).spawn_scoped(scope, work).unwrap().join().unwrap();
-    });
 }
 
 #[test]
@@ -44,7 +38,7 @@ fn long_wait_is_logged_with_leader_thread() {
         line.starts_with("onceflight: a caller has waited ") && !line.contains("secret"),
         "{line}"
     );
-    assert!(line.ends_with("(attempt 1); callers that wait: 1"), "{line}");
+    assert!(line.contains("(attempt 1); callers that wait: 1; "), "{line}");
 }
 
 #[test]

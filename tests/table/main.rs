@@ -15,7 +15,9 @@ mod eviction;
 mod fingerprints;
 mod followers;
 mod forget;
+mod hangs;
 mod hold;
+mod hung_refreshes;
 #[cfg(feature = "tokio")]
 mod idle_runtime;
 #[cfg(feature = "rayon")]

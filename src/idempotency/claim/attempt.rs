@@ -36,7 +36,7 @@ use crate::idempotency::stale::copies;
 use crate::idempotency::table::StoreTable;
 use crate::platform::clock::{NEVER, Timestamp, from_now};
 use crate::store::RecordKey;
-use crate::table::internal::{BytesKey, BytesQuery, SharedValue, Waiter, Waker};
+use crate::table::internal::{BytesKey, BytesQuery, RemoteLead, SharedValue, Waiter, Waker};
 
 /// Minimum timeout for the first store request. The caller's deadline applies to the wait for a
 /// leader, and must not cut a connection attempt short.
@@ -56,10 +56,11 @@ pub(crate) struct ClaimAttempt {
     /// first runs the state machine with a zero timeout. It makes a second pass with the real
     /// timeout only if it finds no outdated response.
     deferred_timeout: Option<(Duration, Timestamp)>,
-    /// Whether the caller has yet to decide between taking an outdated response and leading.
-    may_skip_refresh: bool,
+    refresh: RefreshChoice,
     /// The time at which the caller's wait is logged.
     log_wait_at: Timestamp,
+    /// The lead of another process that the caller has found most recently.
+    remote: Option<Arc<RemoteLead>>,
     /// The last store request that was sent before this caller began. Only the results of later
     /// requests are valid for this caller.
     began_after: Sequence,
@@ -96,6 +97,16 @@ enum ClaimState {
     Over,
 }
 
+/// A caller's choice between taking an outdated response and leading its refresh.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RefreshChoice {
+    Open,
+    /// The caller leads if it can, or has found that another caller leads.
+    NotSkipped,
+    /// The caller takes an outdated response, although no refresh is known to run.
+    Skipped,
+}
+
 enum ClaimStep {
     Continue,
     /// A non-blocking caller waits for its waker.
@@ -113,13 +124,18 @@ impl ClaimAttempt {
     ) -> Self {
         let defers_wait = request.accepts_outdated() && !request.timeout.is_zero();
         let timeout = defers_wait.then(|| mem::take(&mut request.timeout));
+        if request.at_most_once {
+            // A limit applies to the whole table, and would block this request's key.
+            shared.groups.flights.omit_limit_advice();
+        }
         let group_key = request.group_key();
         Self {
             hash: shared.hasher.hash(&group_key),
             deadline: from_now(request.timeout),
             deferred_timeout: timeout.map(|timeout| (timeout, from_now(timeout))),
-            may_skip_refresh: true,
+            refresh: RefreshChoice::Open,
             log_wait_at: from_now(shared.config.log_wait_after),
+            remote: None,
             began_after: shared.groups.last_sequence(&request.key),
             tracked_key: shared.groups.track(&request.key),
             tracked_target: None,

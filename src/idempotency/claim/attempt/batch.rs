@@ -399,11 +399,13 @@ impl Member {
             // The permit is dropped without resolving the group, because other callers may have
             // begun after a `forget` of the lead that this request follows.
             Ok(Claimed::Completed(response)) if self.follows.is_some() => {
+                self.attempt.forget_remote_lead();
                 done(require_body(&response).map(Begun::Shared))
             }
             Ok(Claimed::InProgress { epoch, .. })
                 if !waits && !clock::passed(self.attempt.deadline) =>
             {
+                self.attempt.observe_remote_lead(&permit, Some(epoch));
                 self.follows.get_or_insert(epoch);
                 (ClaimState::Joining, ClaimStep::Continue)
             }

@@ -1,9 +1,7 @@
 //! The states `Joining` and `Following`: a caller joins its local group, and waits for the group's
 //! outcome or its permit.
 
-use std::mem;
-
-use super::{ClaimAttempt, ClaimState, ClaimStep, GroupFollower, Transition, done};
+use super::{ClaimAttempt, ClaimState, ClaimStep, GroupFollower, RefreshChoice, Transition, done};
 use crate::error::ErrorKind;
 use crate::idempotency::group::{ClaimPermit, SequencedOutcome};
 use crate::idempotency::request::Begun;
@@ -17,7 +15,10 @@ impl ClaimAttempt {
         if let Err(error) = self.shared.driver.check_fork() {
             return done(Err(error));
         }
-        if mem::take(&mut self.may_skip_refresh) && self.skips_refresh() {
+        let may_skip = self.refresh == RefreshChoice::Open;
+        self.refresh = RefreshChoice::NotSkipped;
+        if may_skip && self.skips_refresh() {
+            self.refresh = RefreshChoice::Skipped;
             // Without an outdated response, the second pass leads or follows as usual.
             self.deferred_timeout.get_or_insert((self.request.timeout, self.deadline));
             return (ClaimState::Peeking, ClaimStep::Continue);

@@ -1,10 +1,11 @@
 //! Serves an outdated response in place of a wait or a refresh. See `stale.rs`.
 
-use super::{ClaimAttempt, ClaimState};
+use super::{ClaimAttempt, ClaimState, RefreshChoice};
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::group::require_body;
 use crate::idempotency::request::Begun;
 use crate::idempotency::stale::copies::Outdated;
+use crate::table::internal::Refresh;
 
 impl ClaimAttempt {
     /// Returns whether [`conclude`](Self::conclude) needs the stale copy for this outcome.
@@ -34,6 +35,11 @@ impl ClaimAttempt {
             Ok(Begun::Replayed(_)) => renewal.reset_backoff(),
             Err(error) if error.kind() == ErrorKind::Timeout => {
                 if let Some(copy) = copy.transpose() {
+                    if self.refresh == RefreshChoice::Skipped
+                        && self.request.refresh == Refresh::Never
+                    {
+                        self.shared.refresher.log_skip();
+                    }
                     return Some(
                         copy.and_then(|it| require_body(&it.response)).map(Begun::Replayed),
                     );

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{ClaimAttempt, ClaimState, ClaimStep, MIN_STORE_TIMEOUT, Transition, done};
+use super::{
+    ClaimAttempt, ClaimState, ClaimStep, MIN_STORE_TIMEOUT, RefreshChoice, Transition, done,
+};
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::claim::suspension::wait_for_heartbeat;
 use crate::idempotency::group::{ClaimPermit, GroupOutcome, Sequence, require_body};
@@ -99,6 +101,9 @@ impl ClaimAttempt {
         if claimed.is_ok() {
             permit.failing_since = None;
         }
+        if matches!(claimed, Ok(Claimed::Lead(_) | Claimed::Completed(_))) {
+            self.forget_remote_lead();
+        }
         match claimed {
             Ok(Claimed::Lead(grant)) => {
                 self.on_grant(permit, reservation, (sequence, sent), grant, hook)
@@ -114,6 +119,7 @@ impl ClaimAttempt {
                 done(begun)
             }
             Ok(Claimed::InProgress { epoch, lease_left }) => {
+                self.observe_remote_lead(&permit, Some(epoch));
                 if clock::passed(self.deadline) {
                     return done(Err(ErrorKind::Timeout.into()));
                 }
@@ -168,10 +174,18 @@ impl ClaimAttempt {
         done(Ok(Begun::Lead(granted)))
     }
 
-    fn on_claim_error(&self, mut permit: ClaimPermit, sent: Timestamp, error: Error) -> Transition {
+    fn on_claim_error(
+        &mut self,
+        mut permit: ClaimPermit,
+        sent: Timestamp,
+        error: Error,
+    ) -> Transition {
         // `Timeout` means that the store has waited for another connection's transaction.
         let is_locked = error.kind() == ErrorKind::Timeout;
         let is_closed = self.shared.driver.registry.is_closed();
+        if is_locked {
+            self.observe_remote_lead(&permit, None);
+        }
         if is_locked && !is_closed && self.may_wait() && !clock::passed(self.deadline) {
             permit.is_locked = true;
             return self.retry_locked(permit);
@@ -221,15 +235,16 @@ impl ClaimAttempt {
 
     /// Reads the record without claiming it, for a caller that can neither wait for its group nor
     /// lead.
-    pub(super) fn peek(&self) -> Result<Begun, Error> {
+    pub(super) fn peek(&mut self) -> Result<Begun, Error> {
         if self.request.replaces {
             return Err(ErrorKind::Timeout.into());
         }
-        self.on_record(self.shared.store.read(&self.request.key, self.store_deadline(false))?)
+        let record = self.shared.store.read(&self.request.key, self.store_deadline(false))?;
+        self.on_record(record)
     }
 
     /// Returns the outcome of [`peek`](Self::peek) for a record that has been read from the store.
-    pub(super) fn on_record(&self, record: Option<Record>) -> Result<Begun, Error> {
+    pub(super) fn on_record(&mut self, record: Option<Record>) -> Result<Begun, Error> {
         let (request, record) = (&self.request, record.ok_or(ErrorKind::Timeout)?);
         let stored = record.fingerprint.as_deref();
         if record.binds_key() && stored != request.fingerprint.as_deref() {
@@ -239,6 +254,9 @@ impl ClaimAttempt {
         }
         let is_lost =
             record.state == RecordState::InProgress && record.lease_left == Some(Duration::ZERO);
+        if record.state == RecordState::InProgress && !is_lost {
+            self.refresh = RefreshChoice::NotSkipped;
+        }
         match record.response {
             Some(response) => require_body(&response).map(Begun::Replayed),
             None if is_lost && !request.may_take_over() => Err(ErrorKind::Unknown.into()),

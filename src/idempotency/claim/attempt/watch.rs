@@ -36,8 +36,27 @@ impl ClaimAttempt {
         (ClaimState::Watching(permit, from_now(LOCKED_RETRY_INTERVAL)), step)
     }
 
+    /// Counts this caller as a follower of the lead with this epoch, or of a locked record if
+    /// `epoch` is `None`. A caller with a timeout of zero doesn't count.
+    pub(super) fn observe_remote_lead(&mut self, permit: &ClaimPermit, epoch: Option<u64>) {
+        if self.may_wait() {
+            let remote = self.shared.remote_leads.observe(self.request.key.id(), epoch);
+            permit.log_if_overdue(self.remote.insert(remote));
+        }
+    }
+
+    /// Records that the lead which this caller has followed, if any, has ended.
+    pub(super) fn forget_remote_lead(&mut self) {
+        if self.remote.take().is_some() {
+            self.shared.remote_leads.remove(self.request.key.id());
+        }
+    }
+
     pub(super) fn watch(&mut self, mut permit: ClaimPermit, until: Timestamp) -> Transition {
-        permit.mark_waiting(self.log_wait_at);
+        // If the store has failed since this caller got the permit, the previous holder knew the lead.
+        let observe = || self.shared.remote_leads.observe(self.request.key.id(), permit.awaited);
+        let remote = self.remote.get_or_insert_with(observe);
+        permit.mark_waiting(remote, self.log_wait_at);
         let Some(subscription) = &permit.subscription else {
             // The record is locked, and stores send no notification when a transaction ends.
             if self.blocks() {
