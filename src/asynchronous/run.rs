@@ -104,6 +104,8 @@ impl Request<'_, '_> {
         W: Future<Output = Result<Response, E>> + Send + 'static,
         E: Display + Send + Sync + 'static,
     {
+        // Each nested future below reserves space for its own copy of the work, which may be large.
+        let work = Box::pin(work);
         let (table, request) = (TableHandle::new(self.shared()), self.claim_request());
         async move {
             let (shared, refresher) = (&table.0, &table.0.refresher);

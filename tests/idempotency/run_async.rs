@@ -135,3 +135,15 @@ fn cycle_through_a_leader_with_a_timeout_is_detected() {
     let error = eventually("its error", || outer.step()).unwrap_err();
     assert!(format!("{error:?}").contains("WouldDeadlock"), "{error:?}");
 }
+
+#[test]
+fn future_size_does_not_depend_on_the_work() {
+    async fn load<const SIZE: usize>() -> Response {
+        let buffer = [0_u8; SIZE];
+        std::future::ready(()).await;
+        Response::new(200, &buffer)
+    }
+    let [one] = processes(default_options);
+    let small = size_of_val(&one.run_async("k", load::<1>()));
+    assert_eq!(size_of_val(&one.run_async("k", load::<4096>())), small);
+}

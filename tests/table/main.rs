@@ -8,6 +8,7 @@
 //! because `tests/instrumented` also builds each alone.
 
 mod alloc;
+mod async_hits;
 mod cache;
 mod close;
 mod deadlock;
