@@ -98,14 +98,11 @@ impl Renewal {
     }
 
     /// Handles a response that the store has accepted. A response with a TTL of zero leaves the
-    /// outdated one in place, but its refresh has succeeded and causes no backoff.
+    /// outdated one in place, but its refresh has succeeded, and causes no backoff or warning.
     pub(super) fn after_complete(&self, response: &Response) {
         let has_succeeded = response.is_kept() && response.status() != FAILURE_STATUS;
         if has_succeeded && !self.is_done.load(Ordering::Relaxed) {
             self.mark_done();
-            if self.has_outdated() {
-                log_failed_renewal();
-            }
         }
     }
 

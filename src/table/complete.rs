@@ -164,12 +164,11 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 if let Some(reservation) = &mut reservation {
                     reservation.settle(false);
                 }
+                // A result that says that it must not be cached is a success. A backoff would serve
+                // the old result again, for example a revoked key.
+                let has_succeeded = !is_cacheable && response.is_some();
                 match old {
-                    // The work has succeeded, and its result says that it must not be cached. A
-                    // backoff would serve the old result again, for example a revoked key.
-                    Some(position) if !is_cacheable && response.is_some() => {
-                        slab.reset_backoff(position);
-                    }
+                    Some(position) if has_succeeded => slab.reset_backoff(position),
                     Some(position) => slab.record_failed_refresh(position),
                     None => {}
                 }

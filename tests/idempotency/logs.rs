@@ -139,18 +139,20 @@ fn long_local_wait_is_logged_with_the_leaders_thread() {
 }
 
 #[test]
-fn failed_refresh_is_logged() {
-    start_logger();
-    let count = || LINES.lock().iter().filter(|line| line.contains("a renewal has ended")).count();
+fn only_a_failed_refresh_is_logged() {
     let [one] = processes(|table| table.ttl(LONG).renew_before(LONG));
     let memory = onceflight::DedupTable::<u8, u8>::builder().completed_ttl(LONG);
     let memory = memory.renew_before(LONG).build();
-    for _ in 0..2 {
-        one.begin("k").lead().complete(onceflight::Response::new(200, b"old")).unwrap();
-        memory.run(&1, || 1).unwrap();
-    }
-    assert_eq!(count(), 0);
-    one.begin("k").lead().cancel().unwrap();
-    drop(memory.begin(&1));
-    assert_eq!(count(), 2);
+    let succeed = || {
+        for ttl in [LONG, LONG, Duration::ZERO] {
+            one.request("k").ttl(ttl).run(|| response(200)).unwrap();
+            memory.request(&1).ttl(ttl).run(|| 1).unwrap();
+        }
+    };
+    assert_eq!(count_during("", succeed), 0);
+    let fail = || {
+        one.begin("k").lead().cancel().unwrap();
+        drop(memory.begin(&1));
+    };
+    assert_eq!(count_during("a renewal has ended", fail), 2);
 }

@@ -172,12 +172,15 @@ fn uncached_result_is_not_a_failed_refresh() {
     let builder = Table::builder().completed_ttl(LONG).renew_before(LONG);
     let table = builder.retain(|value| *value != 0).build();
     table.insert("k", 1).unwrap();
-    for _ in 0..20 {
-        assert_eq!(table.run("k", || 0).unwrap().value, 0);
-    }
-    for _ in 0..20 {
-        assert_eq!(table.request("k").ttl(Duration::ZERO).run(|| 2).unwrap().value, 2);
-    }
+    let warnings = logs::count_during("", || {
+        for _ in 0..20 {
+            assert_eq!(table.run("k", || 0).unwrap().value, 0);
+        }
+        for _ in 0..20 {
+            assert_eq!(table.request("k").ttl(Duration::ZERO).run(|| 2).unwrap().value, 2);
+        }
+    });
+    assert_eq!(warnings, 0);
 
     (0..10).for_each(|_| drop(table.begin("k").lead()));
     table.begin("k").lead().complete(0).unwrap();
@@ -189,7 +192,8 @@ fn oversized_result_is_a_failed_refresh() {
     let builder = Table::builder().completed_ttl(LONG).renew_before(LONG).max_bytes(10);
     let table = builder.weigher(|_, value| usize::try_from(*value).unwrap()).build();
     table.insert("k", 1).unwrap();
-    (0..10).for_each(|_| table.begin("k").lead().complete(11).unwrap());
+    let refresh = || (0..10).for_each(|_| table.begin("k").lead().complete(11).unwrap());
+    assert_eq!(logs::count_during("the old result stays", refresh), 10);
     assert!(!tries_refresh(&table));
 }
 
