@@ -352,6 +352,9 @@ void onceflight_options_free(onceflight_options *options);
 ///
 /// Default: 0 in memory, so that only the followers receive a response. With a store, the default
 /// is 24 hours, or unlimited with `at_most_once`.
+///
+/// An in-memory table with `evict_by_popularity`, `stale_for_ms` or `renew_before_ms` logs one
+/// warning if it drops a response for which nobody has set a TTL. An explicit 0 prevents that.
 int32_t onceflight_options_set_completed_ttl_ms(onceflight_options *options, uint64_t value);
 
 /// Sets how long an expired response is still served while it is being refreshed.

@@ -196,6 +196,38 @@ static void popular_response_survives_a_scan(void)
     onceflight_options_free(options);
 }
 
+/* Completes a lead with this TTL in its request, and returns the number of warnings about a TTL. */
+static int warnings_of_completion(const onceflight_table *table, uint64_t ttl_ms)
+{
+    onceflight_request request = request_for("key");
+    onceflight_lead lead = 0;
+    onceflight_response *response = NULL;
+    char line[1024];
+    size_t size = sizeof line;
+    int count = 0;
+    while (onceflight_log_next(0, line, &size) == ONCEFLIGHT_OK)
+        size = sizeof line;
+    request.ttl_ms = ttl_ms;
+    REQUIRE(onceflight_begin_request(table, &request, &lead, &response) == ONCEFLIGHT_LEAD);
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 200, BYTES("page")));
+    for (size = sizeof line; onceflight_log_next(0, line, &size) == ONCEFLIGHT_OK; size = sizeof line)
+        count += strstr(line, "no TTL") != NULL;
+    return count;
+}
+
+static void cache_warns_once_unless_a_ttl_is_set(void)
+{
+    onceflight_table *table = table_with(onceflight_options_set_evict_by_popularity, 1, NULL, 0);
+    CHECK(warnings_of_completion(table, 0) == 0);
+    CHECK(warnings_of_completion(table, ONCEFLIGHT_DEFAULT) == 1);
+    CHECK(warnings_of_completion(table, ONCEFLIGHT_DEFAULT) == 0);
+    onceflight_table_free(table);
+
+    table = table_with(onceflight_options_set_evict_by_popularity, 1, onceflight_options_set_completed_ttl_ms, 0);
+    CHECK(warnings_of_completion(table, ONCEFLIGHT_DEFAULT) == 0);
+    onceflight_table_free(table);
+}
+
 int main(void)
 {
     RUN(inserted_object_is_destroyed_when_replaced_or_cleared);
@@ -211,5 +243,6 @@ int main(void)
 #endif
     RUN(only_an_early_refresh_has_a_fallback);
     RUN(popular_response_survives_a_scan);
+    RUN(cache_warns_once_unless_a_ttl_is_set);
     return check_done("cache");
 }

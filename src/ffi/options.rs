@@ -213,6 +213,9 @@ pub unsafe extern "C" fn onceflight_options_set(
 ///
 /// Default: 0 in memory, so that only the followers receive a response. With a store, the default
 /// is 24 hours, or unlimited with `at_most_once`.
+///
+/// An in-memory table with `evict_by_popularity`, `stale_for_ms` or `renew_before_ms` logs one
+/// warning if it drops a response for which nobody has set a TTL. An explicit 0 prevents that.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_completed_ttl_ms(
     options: *mut onceflight_options,

@@ -63,11 +63,19 @@ impl<K, V> Builder<K, V> {
 }
 
 impl<K, V, S> Builder<K, V, S> {
-    config_options! {
-        /// Sets how long a completed value is cached. With zero, only the leader and its followers
-        /// receive the value.
-        completed_ttl(ttl: Duration) = ttl;
+    /// Sets how long a completed value is cached. With zero, only the leader and its followers
+    /// receive the value.
+    ///
+    /// A table with [`evict_by_popularity`](Self::evict_by_popularity),
+    /// [`stale_for`](Self::stale_for) or [`renew_before`](Self::renew_before) logs one warning if it
+    /// drops a value for which nobody has set a TTL. Setting zero explicitly prevents that warning.
+    pub fn completed_ttl(mut self, ttl: Duration) -> Self {
+        self.config.ttl = ttl;
+        self.config.is_ttl_set = true;
+        self
+    }
 
+    config_options! {
         /// Sets how long a leader may work before another caller can take over. `Duration::MAX`
         /// means no limit.
         lease(lease: Duration) = lease;
@@ -145,7 +153,8 @@ impl<K, V, S> Builder<K, V, S> {
 
     /// Makes a full table evict the values that are requested least, instead of those that expire
     /// soonest. This raises the hit ratio of a cache whose data does not fit. A value that is
-    /// refreshed or overwritten keeps its key's popularity.
+    /// refreshed or overwritten keeps its key's popularity. Set a [TTL](Self::completed_ttl) too,
+    /// because by default the table caches nothing.
     ///
     /// A value that nobody has requested again is evicted sooner than by default, so do not use
     /// this option to recognize retries. It cannot be combined with

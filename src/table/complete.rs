@@ -1,6 +1,7 @@
 //! Completing a lead: sharing its response with the followers, and caching it.
 
 use std::mem::take;
+use std::sync::atomic::Ordering;
 
 use super::cached::{self, CachedEntry, Details, Freshness, expiry};
 use super::deadlock;
@@ -35,7 +36,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// need not be built. For any other flight, returns `false` without changing anything.
     #[inline(always)]
     pub fn complete_fast(&self, lead: LeadId, ttl: Option<Nanos>) -> bool {
-        if ttl.unwrap_or(self.defaults.ttl) != 0 || self.is_forked() {
+        if ttl.map_or(self.needs_full_completion, |ttl| ttl != 0) || self.is_forked() {
             return false;
         }
         let local = self.threads.local();
@@ -172,12 +173,19 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                     Some(position) => slab.record_failed_refresh(position),
                     None => {}
                 }
+                let is_ttl_missing = self.config.lacks_ttl()
+                    && keep
+                    && own_ttl.is_none()
+                    && !entry.options(&self.defaults).overrides_ttl_hook;
                 self.end_flight(&local, entries, slot, response.as_ref(), &mut deferred);
                 drop((shard, local));
                 deadlock::lead_settled(thread);
                 self.finish(deferred);
-                if old.is_some() {
+                if old.is_some() && !has_succeeded {
                     log_failed_renewal();
+                }
+                if is_ttl_missing {
+                    self.warn_of_missing_ttl();
                 }
                 return Ok(followers);
             }
@@ -210,6 +218,20 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             self.count_eviction(admission, displaced.as_ref(), now);
             drop(uncached);
             return Ok(followers);
+        }
+    }
+
+    /// Warns once that a cache has dropped a result. The logger is user code, so no lock may be
+    /// held.
+    #[cold]
+    fn warn_of_missing_ttl(&self) {
+        let has_warned = &self.has_warned_of_missing_ttl;
+        if !has_warned.load(Ordering::Relaxed) && !has_warned.swap(true, Ordering::Relaxed) {
+            log::warn!(
+                target: "onceflight",
+                "this table has evict_by_popularity, stale_for or renew_before but no TTL, so it has \
+                dropped a result instead of caching it; set completed_ttl, or give each request a TTL"
+            );
         }
     }
 

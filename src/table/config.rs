@@ -56,7 +56,8 @@ pub(crate) use stale_options;
 pub(crate) struct TableConfig {
     /// How long a response is cached.
     pub ttl: Duration,
-    /// Whether `ttl` was set explicitly. If not, `at_most_once` stores responses without expiry.
+    /// Whether `ttl` was set explicitly. If not, `at_most_once` stores responses without expiry, and
+    /// an in-memory cache warns that it drops them.
     pub is_ttl_set: bool,
     /// Whether a hook derives each value's TTL, in which case `ttl` does not apply.
     pub has_ttl_hook: bool,
@@ -143,6 +144,30 @@ impl TableConfig {
     /// Returns whether the table caches results for requests that have no TTL of their own.
     pub fn has_ttl(&self) -> bool {
         !self.ttl.is_zero() || self.has_ttl_hook
+    }
+
+    /// Returns whether the table has an option that only a cache needs, although nobody has set its
+    /// TTL, not even to zero.
+    pub fn lacks_ttl(&self) -> bool {
+        !self.is_ttl_set
+            && !self.has_ttl()
+            && (self.evicts_by_popularity || self.staleness.is_set())
+    }
+
+    /// Returns whether a lead must remember that its request has set a TTL. Other tables treat a
+    /// request with the table's own TTL like one with default options, which saves an allocation.
+    pub fn tracks_request_ttl(&self) -> bool {
+        self.has_ttl_hook || self.lacks_ttl()
+    }
+
+    /// Returns the clause with which the warning about a long wait names the setting that limits
+    /// the work. The clause is empty if there is no such setting.
+    pub fn limit_advice(&self) -> &'static str {
+        self.custom_limit_advice.unwrap_or(if self.heartbeat {
+            "the option max_lead limits how long a leader's lease is renewed"
+        } else {
+            "the option lease limits how long a leader holds its key"
+        })
     }
 
     /// Returns the effective length of a requested lease. A heartbeat renews a lease while the

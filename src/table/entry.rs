@@ -53,7 +53,8 @@ pub(super) struct Entry<K, R> {
 pub(crate) struct LeadOptions {
     pub lease: Nanos,
     pub ttl: Nanos,
-    /// Whether `ttl` comes from the request, and so takes precedence over `Builder::ttl_from`.
+    /// Whether `ttl` comes from the request, and so takes precedence over `Builder::ttl_from` and
+    /// over the warning about a missing TTL. See `TableConfig::tracks_request_ttl`.
     pub overrides_ttl_hook: bool,
     pub staleness: Staleness,
     /// The serial number of the thread that promises to settle the lead, or 0 if there is no such

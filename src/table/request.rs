@@ -306,7 +306,7 @@ where
         let options = LeadOptions {
             lease: self.lease.map_or(lease, |lease| table.config.lease_of(lease)),
             ttl: self.ttl.map_or(ttl, clock::span),
-            overrides_ttl_hook: self.ttl.is_some() && table.config.has_ttl_hook,
+            overrides_ttl_hook: self.ttl.is_some() && table.config.tracks_request_ttl(),
             staleness: self.staleness.unwrap_or(staleness),
             thread: if self.same_thread { thread::serial() } else { 0 },
             recovers: self.recover,

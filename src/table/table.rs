@@ -65,6 +65,11 @@ pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
     pub(super) has_stale: std::sync::atomic::AtomicBool,
     /// Whether the table has warned that it evicts results in spite of `at_most_once`.
     pub(super) has_warned_of_eviction: std::sync::atomic::AtomicBool,
+    /// Whether a completion with the table's own TTL has to cache its result, or to warn that the
+    /// TTL is missing.
+    pub(super) needs_full_completion: bool,
+    /// Whether the table has warned that it drops results for lack of a TTL.
+    pub(super) has_warned_of_missing_ttl: std::sync::atomic::AtomicBool,
     generation: u64,
     pub(super) weak_self: Weak<Self>,
     pub(super) timer: Arc<Timer>,
@@ -151,6 +156,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             closed: AtomicBool::new(false),
             has_stale: config.staleness.is_set().into(),
             has_warned_of_eviction: false.into(),
+            needs_full_completion: !config.ttl.is_zero() || config.lacks_ttl(),
+            has_warned_of_missing_ttl: false.into(),
             generation,
             weak_self: Weak::clone(weak_self),
             timer: Timer::shared(TimerKind::Transition),

@@ -29,6 +29,7 @@ mod logs;
 mod long_waits;
 mod lost;
 mod many;
+mod missing_ttl;
 mod optimizations;
 mod queue;
 mod regressions;

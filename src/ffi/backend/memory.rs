@@ -134,7 +134,7 @@ impl MemoryBackend {
         LeadOptions {
             lease: request.lease.map_or(defaults.lease, |lease| config.lease_of(lease)),
             ttl: request.ttl.map_or(defaults.ttl, clock::span),
-            overrides_ttl_hook: false,
+            overrides_ttl_hook: request.ttl.is_some() && config.tracks_request_ttl(),
             staleness: request.staleness(config).unwrap_or(defaults.staleness),
             thread: if request.same_thread { thread::serial() } else { 0 },
             recovers: request.recover,
