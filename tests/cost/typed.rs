@@ -2,7 +2,9 @@
 
 use std::hash::BuildHasher;
 use std::hint::black_box;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use onceflight::{Begin, Builder, DedupTable, Lead, Role, TryBegin};
@@ -26,6 +28,10 @@ pub const WORKLOADS: &[Workload] = &[
     workload("replay_64k", replay::<65_536>),
     workload("replay_stale_for", replay_with_stale_for),
     workload("full_table_miss", full_table_miss),
+    workload("get_hit", get_hit),
+    workload("async_hit", async_hit),
+    workload("async_request_hit", async_request_hit),
+    workload("async_miss", async_miss),
 ];
 
 type Table<const N: usize, S = DefaultHasher> = DedupTable<[u8; N], u64, S>;
@@ -157,15 +163,65 @@ fn replay_with_stale_for(rounds: usize) -> usize {
     })
 }
 
-/// Completes new keys in a full table. Eviction by popularity with a fixed hasher makes the victims
-/// independent of the clock, and so the counts reproducible.
-fn full_table_miss(rounds: usize) -> usize {
+/// Returns a full table. Eviction by popularity with a fixed hasher makes the victims independent
+/// of the clock, and so the counts reproducible.
+fn full_table() -> Table<16, FastHasher> {
     const CAPACITY: usize = 10_000;
     let builder = builder().completed_ttl(HOUR).max_completed(CAPACITY);
     let table: Table<16, FastHasher> = builder.evict_by_popularity().build();
     for number in 0..3 * CAPACITY as u128 {
         table.insert(&number.to_le_bytes(), 1).unwrap();
     }
+    table
+}
+
+/// Completes new keys in a full table.
+fn full_table_miss(rounds: usize) -> usize {
+    let table = full_table();
     let keys = keys();
     counted(rounds, |round| expect_lead(table.begin(&keys[round]).unwrap()).complete(1).unwrap())
+}
+
+/// Counts calls of `hit`, which must return the value of a key in a small cache.
+fn hits(rounds: usize, hit: impl Fn(&Table<16>, &[u8; 16]) -> u64) -> usize {
+    let table: Table<16> = builder().completed_ttl(HOUR).build();
+    let keys = keys();
+    for key in &keys[..HOT] {
+        table.insert(key, 1).unwrap();
+    }
+    counted(rounds, |round| assert_eq!(1, hit(&table, &keys[round % HOT])))
+}
+
+fn get_hit(rounds: usize) -> usize {
+    hits(rounds, |table, key| table.get(key).unwrap().unwrap())
+}
+
+fn async_hit(rounds: usize) -> usize {
+    hits(rounds, |table, key| poll_once(table.run_async(key, load(2))).unwrap().value)
+}
+
+/// A hit of a request that has default options.
+fn async_request_hit(rounds: usize) -> usize {
+    hits(rounds, |table, key| poll_once(table.request(key).run_async(load(2))).unwrap().value)
+}
+
+/// Runs asynchronous work for new keys in a full table.
+fn async_miss(rounds: usize) -> usize {
+    let table = full_table();
+    let keys = keys();
+    counted(rounds, |round| {
+        assert_eq!(Role::Led, poll_once(table.run_async(&keys[round], load(1))).unwrap().role);
+    })
+}
+
+/// Returns asynchronous work that is not zero-sized, so that boxing it counts as an allocation.
+fn load(value: u64) -> impl Future<Output = u64> + Send {
+    std::future::ready(black_box(value))
+}
+
+fn poll_once<T>(future: impl Future<Output = T>) -> T {
+    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => output,
+        Poll::Pending => panic!("the call had nothing to wait for"),
+    }
 }
