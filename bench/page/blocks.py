@@ -95,6 +95,17 @@ def rust(data: Data) -> str:
     )
 
 
+def calls(data: Data) -> str:
+    rows = []
+    for row in comparisons.CALLS:
+        ours, best_peer = row.measurements(data)
+        peers = [amount(data.one(row.benchmark, name)) for name in row.peers]
+        rows.append([row.label(data), amount(ours), *peers, ratio(ours, best_peer)])
+    begin = amount(data.one("call-hit", "onceflight begin"))
+    rows.insert(0, ["Hit of `begin`, for comparison", begin, "", "", ""])
+    return with_command(data, table(["Operation", "onceflight", "quick_cache", "moka", "Ratio"], rows))
+
+
 def hit_ratio(data: Data) -> str:
     names = ["onceflight", comparisons.POPULARITY, "quick_cache", "moka"]
     rows = [
@@ -146,6 +157,10 @@ def python(data: Data) -> str:
     return with_command(data, comparison_table(data, "Operation", comparisons.PYTHON), streams)
 
 
+def python_arguments(data: Data) -> str:
+    return with_command(data, comparison_table(data, "Operation", comparisons.PYTHON_ARGUMENTS))
+
+
 def stores(data: Data) -> str:
     rows = []
     for store, name in STORES.items():
@@ -184,6 +199,8 @@ def headline(data: Data) -> str:
         comparisons.REPLAY.measurements(data)[1],
         data.one("replay-hot", "quick_cache", threads=1),
     )
+    with_foldhash = data.one("replay-hot", "onceflight foldhash", threads=1)
+    replay_times = f"{amount(replay)}, or {amount(with_foldhash)} with foldhash"
     replay_peers = dict.fromkeys(map(named_amount, [fastest_peer, quick_cache, expiring_peer]))
     rows = [
         [
@@ -192,20 +209,25 @@ def headline(data: Data) -> str:
             f"{stampede_result('no deduplication')} (no deduplication)",
         ],
         ["Overhead of a call with a new key, in Rust", amount(new_key), named_amount(new_key_peer)],
-        ["A call that finds a cached result, in Rust", amount(replay), ", ".join(replay_peers)],
+        ["A call that finds a cached result, in Rust", replay_times, ", ".join(replay_peers)],
     ]
     machines = " and ".join(dict.fromkeys(run.description["machine"] for run in data.used_runs()))
     introduction = paragraph(
         f"`make bench` measured these figures on {machines}. [The benchmarks](docs/benchmarks.md) also "
         "cover C, C++, Python, the stores and the proxy, and list the cases in which onceflight loses."
     )
-    return f"{introduction}\n\n{table(['Case', 'onceflight', 'Baseline or fastest peer'], rows)}"
+    hashers = paragraph(
+        "In the last row, once_map and quick_cache default to faster hashers and have no expiry; the figure with "
+        "expiry is that of our own wrapper. onceflight defaults to SipHash, which is safe for keys that an attacker "
+        "controls."
+    )
+    return "\n\n".join([introduction, table(["Case", "onceflight", "Baseline or fastest peer"], rows), hashers])
 
 
 BLOCKS: dict[str, Callable[[Data], str]] = {
     block.__name__.replace("_", "-"): block
     for block in (
-        *(headline, machine, stampede, losses, rust, hit_ratio, cache),
-        *(expiry, native, python, stores, proxy, job),
+        *(headline, machine, stampede, losses, rust, calls, hit_ratio, cache),
+        *(expiry, native, python, python_arguments, stores, proxy, job),
     )
 }

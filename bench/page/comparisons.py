@@ -59,6 +59,15 @@ RUST = [
     Comparison("Memory per key in flight", "memory-flight"),
 ]
 
+# The peers of each row are the counterparts of its call in quick_cache and in moka, in that order.
+CALLS = [
+    Comparison("Hit of `run`", "call-hit", "onceflight", ("quick_cache", "moka")),
+    Comparison("Hit of `get`", "call-hit", "onceflight get", ("quick_cache get", "moka get")),
+    Comparison("Hit of `run_async`", "call-hit", "onceflight async", ("quick_cache async", "moka async")),
+    Comparison("Miss of `run`", "call-miss", "onceflight", ("quick_cache", "moka")),
+    Comparison("Miss of `run_async`", "call-miss", "onceflight async", ("quick_cache async", "moka async")),
+]
+
 POPULARITY = "onceflight popularity"
 # The traces are not part of the repository.
 TRACES = Comparison("Mean of {n} traces", "hit-ratio-traces", POPULARITY, is_optional=True)
@@ -71,8 +80,7 @@ CACHE = [
         for n in (10_000, 100_000, 1_000_000)
         for policy, ours in (("expiry", "onceflight"), ("popularity", POPULARITY))
     ),
-    Comparison("Hit on one key on two threads, against peers with expiry", "replay-one-key", peers=EXPIRING),
-    Comparison("Hit on one key on two threads, against all peers", "replay-one-key"),
+    Comparison("Hit on one key on two threads", "replay-one-key"),
 ]
 
 EVICTION = [
@@ -113,6 +121,16 @@ PYTHON = [
     Comparison("Cached result with Redis", "python-redis-replay"),
 ]
 
+PYTHON_ARGUMENTS = [
+    Comparison("Hit with an enum", "python-enum"),
+    Comparison("Hit with a `datetime` in UTC", "python-datetime"),
+    Comparison("Hit with a path", "python-path"),
+    Comparison("Hit with a `Decimal`", "python-decimal"),
+    Comparison("Hit with a class", "python-class"),
+    Comparison("Hit with a frozen dataclass", "python-dataclass"),
+    Comparison("Miss in a full table of 1,000, with an integer", "python-miss"),
+]
+
 PROXY = [
     Comparison("GET, throughput", "proxy-get-rate"),
     Comparison("GET, throughput against a coalescing nginx", "proxy-get-rate", peers=("nginx cache lock",)),
@@ -129,11 +147,13 @@ JOB = Comparison("A job with the default store", "job", "sqlite", ("flock",))
 SECTIONS = {
     "A stampede": STAMPEDE,
     "Rust": RUST,
+    "`run`, `get` and `run_async`": CALLS,
     "Hit ratio of a full table": [*HIT_RATIO, TRACES],
     "Cost of a cache": CACHE,
     "Expiry and eviction": EVICTION,
     "C and C++": NATIVE,
     "Python": PYTHON,
+    "Other arguments, and misses": PYTHON_ARGUMENTS,
     "The proxy": PROXY,
     "`onceflight run`": [JOB],
 }

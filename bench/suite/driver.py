@@ -13,6 +13,7 @@ from bench.suite.workspace import Workspace
 PARTS = {
     "native": languages.native,
     "python": languages.python,
+    "arguments": languages.python_arguments,
     "redis": languages.python_with_redis,
     "job": job.measure,
     "proxy": proxy.measure,

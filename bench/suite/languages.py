@@ -9,7 +9,7 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from bench.lang import powertools
+from bench.lang import arguments, powertools
 from bench.suite.rounds import Contestant, Recorder, program
 from bench.suite.workspace import LANG
 
@@ -53,6 +53,13 @@ def python(recorder: Recorder) -> None:
     names = [name for name in installed(script) if not name.startswith("onceflight ")]
     wakes = {name: program(sys.executable, script, "wake", name, FOLLOWERS) for name in names}
     recorder.compare({"python-wake": "us"}, wakes, threads=FOLLOWERS)
+
+
+def python_arguments(recorder: Recorder) -> None:
+    units = {f"python-{case}": "ns" for case in [*arguments.ARGUMENTS, "miss"]}
+    script = LANG / "arguments.py"
+    calls = recorder.scaled(10_000)
+    recorder.compare(units, {name: program(sys.executable, script, name, calls) for name in arguments.CONTESTANTS})
 
 
 def python_cycles(calls: int) -> dict[str, Contestant]:

@@ -28,15 +28,17 @@ class Part(NamedTuple):
     needs_servers: bool = False
 
 
-# A part may also use the time that earlier parts have left. The budgets add up to less than 13 minutes.
+# A part may also use the time that earlier parts have left. The budgets add up to less than 14 minutes.
 PARTS = {
     "stampede": Part(50, "stampede"),
     "capacity": Part(35, "memory"),
     "cache": Part(90, "hit-ratio full-miss stale-hit hot-key traces"),
     "rust": Part(50, "cycle threads replay wake"),
+    "calls": Part(10, "calls"),
     "native": Part(35),
     "growth": Part(65, "growth"),
     "python": Part(95),
+    "arguments": Part(15),
     "redis": Part(35, needs_servers=True),
     "stores": Part(100, "leader follower", needs_servers=True),
     "job": Part(35, needs_servers=True),

@@ -1,0 +1,177 @@
+//! The calls that programs make, `run`, `get` and `run_async`, beside their counterparts in
+//! quick_cache and moka. The other benchmarks measure `begin`.
+
+use std::convert::Infallible;
+use std::hint::black_box;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, Waker};
+
+use onceflight::{Begin, DedupTable};
+
+use crate::contestant::{Value, response};
+use crate::keys::{Key, Short};
+use crate::plan::Plan;
+use crate::replay::{HOT, TTL, hot_sequences};
+use crate::report::{Report, Table};
+use crate::{rounds, workers};
+
+/// The number of calls between clock reads.
+const BATCH: usize = 256;
+
+/// The capacity of each cache. It holds all hot keys, even though its shards fill unevenly.
+const CAPACITY: u64 = 10_000;
+
+/// The measuring time of one contestant in one round, in milliseconds.
+const ROUND_MS: u64 = 20;
+
+/// Makes the batch of calls with the given number. Dynamic dispatch happens once per batch.
+type Batch<'a> = Box<dyn Fn(u64) + Sync + 'a>;
+
+/// One cache of each library. Only onceflight's has a TTL, which it needs to cache anything.
+struct Caches {
+    ours: DedupTable<Short, Value>,
+    quick: quick_cache::sync::Cache<Short, Value>,
+    moka: moka::sync::Cache<Short, Value>,
+    async_moka: moka::future::Cache<Short, Value>,
+}
+
+impl Caches {
+    /// Creates the caches, and inserts the keys `0..keys` into each.
+    fn filled(keys: u64) -> Self {
+        let capacity = CAPACITY as usize;
+        let caches = Self {
+            ours: DedupTable::builder().completed_ttl(TTL).max_completed(capacity).build(),
+            quick: quick_cache::sync::Cache::new(capacity),
+            moka: moka::sync::Cache::new(CAPACITY),
+            async_moka: moka::future::Cache::new(CAPACITY),
+        };
+        for key in (0..keys).map(Short::nth) {
+            caches.ours.insert(&key, response()).expect("the table is open");
+            caches.quick.insert(key, response());
+            caches.moka.insert(key, response());
+            poll_until_ready(caches.async_moka.insert(key, response()));
+        }
+        caches
+    }
+}
+
+pub fn run(plan: &Plan, report: &mut Report) {
+    hits(plan, report);
+    misses(plan, report);
+}
+
+fn hits(plan: &Plan, report: &mut Report) {
+    let Caches { ours, quick, moka, async_moka } = &Caches::filled(HOT);
+    let [keys, _] = &hot_sequences();
+    let try_miss = || Ok::<_, Infallible>(miss());
+    let begin = |key| match ours.begin(key) {
+        Ok(Begin::Replayed(value)) => value,
+        _ => miss(),
+    };
+    let run_async = |key| poll_until_ready(ours.run_async(key, async { miss() })).unwrap().value;
+    let quick_async = |key| poll_until_ready(quick.get_or_insert_async(key, async { try_miss() }));
+    let moka_async = |key: &Short| poll_until_ready(async_moka.get_with(*key, async { miss() }));
+    let contestants = vec![
+        ("onceflight begin", with_keys(keys, begin)),
+        ("onceflight", with_keys(keys, |key| ours.run(key, miss).unwrap().value)),
+        ("quick_cache", with_keys(keys, |key| quick.get_or_insert_with(key, try_miss))),
+        ("moka", with_keys(keys, |key| moka.get_with(*key, miss))),
+        ("onceflight get", with_keys(keys, |key| ours.get(key).unwrap().unwrap_or_else(miss))),
+        ("quick_cache get", with_keys(keys, |key| quick.get(key).unwrap_or_else(miss))),
+        ("moka get", with_keys(keys, |key| moka.get(key).unwrap_or_else(miss))),
+        ("onceflight async", with_keys(keys, run_async)),
+        ("quick_cache async", with_keys(keys, quick_async)),
+        ("moka async", with_keys(keys, moka_async)),
+    ];
+    let table = Table {
+        benchmark: "call-hit",
+        title: "hit of each call, 1,000 hot keys, 1 thread",
+        unit: "ns",
+        threads: 1,
+        n: HOT,
+        figure: 0,
+        against: &["onceflight begin", "quick_cache"],
+    };
+    compare(plan, report, &contestants, &table);
+}
+
+fn misses(plan: &Plan, report: &mut Report) {
+    // Each cache is filled twice, so that its eviction has reached a steady state.
+    let Caches { ours, quick, moka, async_moka } = &Caches::filled(2 * CAPACITY);
+    let next = &AtomicU64::new(2 * CAPACITY);
+    let try_load = || Ok::<_, Infallible>(response());
+    let run_async = |key| poll_until_ready(ours.run_async(&key, async { response() })).unwrap();
+    let quick_async = |key| poll_until_ready(quick.get_or_insert_async(&key, async { try_load() }));
+    let moka_async = |key| poll_until_ready(async_moka.get_with(key, async { response() }));
+    let contestants = vec![
+        ("onceflight", with_new_keys(next, |key| ours.run(&key, response).unwrap())),
+        ("quick_cache", with_new_keys(next, |key| quick.get_or_insert_with(&key, try_load))),
+        ("moka", with_new_keys(next, |key| moka.get_with(key, response))),
+        ("onceflight async", with_new_keys(next, run_async)),
+        ("quick_cache async", with_new_keys(next, quick_async)),
+        ("moka async", with_new_keys(next, moka_async)),
+    ];
+    let table = Table {
+        benchmark: "call-miss",
+        title: "miss of each call in a full table of 10,000, 1 thread",
+        unit: "ns",
+        threads: 1,
+        n: CAPACITY,
+        figure: 0,
+        against: &["quick_cache", "quick_cache async"],
+    };
+    compare(plan, report, &contestants, &table);
+}
+
+fn compare(
+    plan: &Plan,
+    report: &mut Report,
+    contestants: &[(&'static str, Batch<'_>)],
+    table: &Table<'_>,
+) {
+    let names = contestants.iter().map(|(name, _)| *name).collect();
+    let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
+        let (_, batch) = &contestants[contestant];
+        workers::measure(1, plan.time(ROUND_MS), |_, number| {
+            batch(number);
+            BATCH as u64
+        })
+    });
+    report.table(&rounds, table);
+}
+
+/// Cycles through `keys`, whose length must be a multiple of `BATCH`.
+fn with_keys<'a, T>(keys: &'a [Short], call: impl Fn(&'a Short) -> T + Sync + 'a) -> Batch<'a> {
+    Box::new(move |number| {
+        let first = number as usize * BATCH % keys.len();
+        for key in &keys[first..first + BATCH] {
+            black_box(call(key));
+        }
+    })
+}
+
+/// Takes the number of each key from `next`, so that no key is used twice.
+fn with_new_keys<'a, T>(next: &'a AtomicU64, call: impl Fn(Short) -> T + Sync + 'a) -> Batch<'a> {
+    Box::new(move |_| {
+        let first = next.fetch_add(BATCH as u64, Ordering::Relaxed);
+        for number in first..first + BATCH as u64 {
+            black_box(call(Short::nth(number)));
+        }
+    })
+}
+
+/// The work of a call that must be a hit.
+fn miss() -> Value {
+    panic!("a hot key is not cached")
+}
+
+/// Polls a future that waits for nothing. An executor would add its own cost to every contestant.
+fn poll_until_ready<T>(future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    loop {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return output;
+        }
+    }
+}
