@@ -18,6 +18,10 @@ use crate::error::Error;
 use crate::fingerprint::Fingerprint;
 use crate::table::{Begin, DedupTable};
 
+/// Ends the warning about a long wait. The table's own advice names an option that users of the
+/// middleware don't have.
+const LIMIT_ADVICE: &str = "ureq's `timeout_global` limits how long a request takes";
+
 /// The state shared by all clones of a middleware.
 pub(super) struct Client {
     pub config: Builder,
@@ -34,7 +38,9 @@ pub(super) struct Client {
 impl Client {
     pub fn new(config: Builder) -> Self {
         let weight = |key: &Vec<u8>, entry: &Arc<TableEntry>| key.len() + entry.outcome.len();
-        let table = Arc::new(DedupTable::builder().weigher(weight).build());
+        let table =
+            DedupTable::builder().log_wait_after(config.long_wait()).limit_advice(LIMIT_ADVICE);
+        let table = Arc::new(table.weigher(weight).build());
         let (generations, begin_lock) = Default::default();
         Self { config, table, generations, begin_lock, has_warned: AtomicBool::new(false) }
     }
@@ -144,6 +150,7 @@ impl Call {
             max: self.options.max_response,
             is_cached: !ttl.is_zero(),
             drains: self.has_key,
+            log_wait_after: self.client.config.long_wait(),
             close: Box::new(close),
         };
         SharedStream::new(options, head, source)

@@ -11,6 +11,7 @@ use super::event::EventKind;
 use super::outcome::{SharedOutcome, TableEntry};
 use super::parts::SharedFailure;
 use crate::asynchronous::OwnedLead;
+use crate::table::internal::log_failed_renewal;
 
 pub(super) struct Exchange {
     pub call: Call,
@@ -23,6 +24,11 @@ impl Exchange {
         let Self { call, lead } = self;
         let ttl = call.ttl_of(&outcome);
         let kind = if outcome.is_failure() { EventKind::Failed } else { EventKind::Led };
+        // The table takes a TTL of 0 as intended, and callers get the stale response, so nothing
+        // else would reveal this failure.
+        if outcome.is_transient() && lead.stale().is_some() {
+            log_failed_renewal();
+        }
         let entry = call.entry(outcome);
         let waiters = lead.followers();
         // The configured TTL is already part of the table request. Passing it here would make it the

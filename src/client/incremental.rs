@@ -106,6 +106,9 @@ impl IncrementalBody {
             Ok(0) => Some(Ok(())),
             Ok(len) => {
                 state.body.extend_from_slice(&chunk[..len]);
+                if let Some((exchange, _)) = &state.exchange {
+                    exchange.lead.report_progress();
+                }
                 None
             }
             Err(error) => Some(Err(ureq::Error::from(error))),

@@ -14,6 +14,9 @@ use crate::error::{Error, ErrorKind};
 /// Default time that a request waits for the response to an identical request.
 pub(super) const DEFAULT_WAIT: Duration = Duration::from_secs(30);
 
+/// Default time after which a wait for an identical request is logged.
+const DEFAULT_LOG_WAIT_AFTER: Duration = Duration::from_secs(30);
+
 type OnEvent = Box<dyn Fn(&Event) + Send + Sync>;
 
 /// Options that control how requests are coalesced.
@@ -187,6 +190,7 @@ pub struct Builder {
     mutation_ttl: Option<Duration>,
     pub(super) stale_for: Duration,
     pub(super) renew_before: Duration,
+    log_wait_after: Option<Duration>,
     profiles: HashMap<String, Options>,
     pub(super) on_event: Option<OnEvent>,
 }
@@ -238,6 +242,15 @@ impl Builder {
         self
     }
 
+    /// Sets when a warning reports that callers wait for a request that makes no progress. The time
+    /// counts from the first caller that waited, even if that caller has given up, and starts again
+    /// with each chunk of the response. Defaults to 30 s. Raise it above the duration of your long
+    /// polls, and above the pauses in your streams.
+    pub fn log_wait_after(mut self, time: Duration) -> Self {
+        self.log_wait_after = Some(time);
+        self
+    }
+
     /// Sets the maximum body sizes, in bytes, of a coalesced request and of a shared response.
     pub fn max_body(mut self, request: usize, response: usize) -> Self {
         (self.defaults.max_request, self.defaults.max_response) = (request, response);
@@ -261,6 +274,11 @@ impl Builder {
     pub fn on_event(mut self, on_event: impl Fn(&Event) + Send + Sync + 'static) -> Self {
         self.on_event = Some(Box::new(on_event));
         self
+    }
+
+    /// Returns the time after which a wait is logged.
+    pub(super) fn long_wait(&self) -> Duration {
+        self.log_wait_after.unwrap_or(DEFAULT_LOG_WAIT_AFTER)
     }
 
     /// Resolves the options for one request.

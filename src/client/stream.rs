@@ -9,12 +9,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ureq::http::Response;
 use ureq::{Body, BodyReader};
 
 use super::parts::{BodyError, ResponseHead};
-use crate::platform::clock::NEVER;
+use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::platform::signals::{catch_panic, spawn};
 use crate::platform::sync::{Condvar, Mutex, MutexGuard};
 
@@ -34,6 +35,8 @@ pub(super) struct StreamOptions {
     /// Whether the stream is read to the end even after all readers are gone. A caller with an
     /// idempotency key is expected to retry, and its retry needs the whole stream.
     pub drains: bool,
+    /// How long a reader waits for another reader's chunk before the wait is logged.
+    pub log_wait_after: Duration,
     pub close: Box<Close>,
 }
 
@@ -52,6 +55,9 @@ struct State {
     offsets: BTreeMap<u64, usize>,
     last_id: u64,
     is_too_long: bool,
+    /// When the wait for the next chunk is logged. It is `None` until a reader waits for another
+    /// one, and stays [`NEVER`] once the stream has been logged.
+    log_at: Option<Timestamp>,
     end: Option<Result<(), BodyError>>,
 }
 
@@ -80,7 +86,7 @@ impl SharedStream {
 
     /// Reads one chunk, or waits for the reader that is already doing so.
     fn advance<'s>(&'s self, mut state: MutexGuard<'s, State>) -> MutexGuard<'s, State> {
-        let Some(mut source) = state.source.take() else { return self.progress.wait(state, NEVER) };
+        let Some(mut source) = state.source.take() else { return self.wait_for_chunk(state) };
         drop(state);
         let mut chunk = [0; 1 << 13];
         let read = catch_panic(|| source.read(&mut chunk));
@@ -103,8 +109,25 @@ impl SharedStream {
             state = self.state.lock();
         }
         (state.source, state.end) = (Some(source), end);
+        state.log_at.take_if(|log_at| *log_at != NEVER);
         self.progress.notify_all();
         state
+    }
+
+    /// Waits for the reader that is reading from the connection, and logs a long wait. The table
+    /// can't log it, because the lead ended when the head arrived.
+    fn wait_for_chunk<'s>(&'s self, mut state: MutexGuard<'s, State>) -> MutexGuard<'s, State> {
+        let log_at =
+            *state.log_at.get_or_insert_with(|| clock::from_now(self.options.log_wait_after));
+        if !clock::passed(log_at) {
+            return self.progress.wait(state, log_at);
+        }
+        state.log_at = Some(NEVER);
+        let readers = state.offsets.len();
+        drop(state);
+        let waited = self.options.log_wait_after.as_secs();
+        log::warn!(target: "onceflight", "a shared stream has sent nothing for {waited} s; callers that read it: {readers}; ureq's `timeout_recv_body` limits its duration");
+        self.state.lock()
     }
 }
 

@@ -94,7 +94,8 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
     let max_len = unsettled.lead.as_ref().map_or(0, StoreLead::max_response_len);
     let mut reservation = settings.memory.reservation_for_outcome();
     let server = &settings.idempotency;
-    let (end, reservation) = if streams {
+    let (end, reservation, unsettled) = if streams {
+        let for_proxy = unsettled.decide(&head, executed, Content::Begun).0.for_proxy;
         let (writer, mut pipe_reader, client_disconnected) = pipe();
         let finish_within = server.rules.finish_within;
         let mut reading = Box::pin(async move {
@@ -102,24 +103,25 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
                 client_disconnected.await;
                 sleep(finish_within).await;
             };
-            let end = with_cancellation(
-                is_overdue,
-                collect(body, max_len, &mut reservation, |it| writer.pass(it)),
-            )
-            .await;
+            let pass = |chunk: &Bytes| {
+                unsettled.report_progress();
+                writer.pass(chunk);
+            };
+            let end =
+                with_cancellation(is_overdue, collect(body, max_len, &mut reservation, pass)).await;
             let overdue = || {
                 format!(
                     "the response was still streaming {finish_within:?} after its client disconnected"
                 )
             };
-            (end.unwrap_or_else(|| Collected::Broken(overdue().into())), writer, reservation)
+            let end = end.unwrap_or_else(|| Collected::Broken(overdue().into()));
+            (end, writer, reservation, unsettled)
         });
         let first_poll = poll_fn(|cx| Poll::Ready(reading.as_mut().poll(cx))).await;
-        let Poll::Ready((end, _, reservation)) = first_poll else {
-            let for_proxy = unsettled.decide(&head, executed, Content::Begun).0.for_proxy;
+        let Poll::Ready((end, _, reservation, unsettled)) = first_poll else {
             let first = head.clone();
             let mut rest = Some(Box::pin(async move {
-                let (end, writer, reservation) = reading.await;
+                let (end, writer, reservation, unsettled) = reading.await;
                 if let Err(error) = unsettled.settle(&head, executed, &end).1.await {
                     log::warn!(target: "onceflight", "a response was forwarded, but not stored: {error}");
                 }
@@ -132,9 +134,9 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
                 rest,
             });
         };
-        (end, reservation)
+        (end, reservation, unsettled)
     } else {
-        (collect(body, max_len, &mut reservation, |_| {}).await, reservation)
+        (collect(body, max_len, &mut reservation, |_| {}).await, reservation, unsettled)
     };
     let (mut for_proxy, settling) = unsettled.settle(&head, executed, &end);
     let settled = settling.await;
@@ -202,6 +204,13 @@ struct LeadGuard {
 }
 
 impl LeadGuard {
+    /// Keeps the table from logging the retries that wait for a healthy stream.
+    fn report_progress(&self) {
+        if let Some(lead) = &self.lead {
+            lead.report_progress();
+        }
+    }
+
     /// Returns the settlement for this response, and an error if its `Onceflight-Keep` is invalid.
     fn decide(
         &self,

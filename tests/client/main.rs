@@ -2,6 +2,7 @@
 #![allow(deprecated, reason = "`retry` is still supported")]
 
 mod edge_cases;
+mod hangs;
 mod operations;
 mod private;
 mod server;

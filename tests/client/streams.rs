@@ -7,15 +7,15 @@ use super::*;
 
 const HEAD: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\nconnection: close\r\n";
 
-struct Stream {
+pub struct Stream {
     listener: TcpListener,
-    url: String,
-    kind: &'static str,
+    pub url: String,
+    pub kind: &'static str,
     is_public: bool,
 }
 
 impl Stream {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/chat", listener.local_addr().unwrap());
         Self { listener, url, kind: "text/plain", is_public: true }
@@ -31,7 +31,7 @@ impl Stream {
     }
 
     /// Runs `send`, which must reach this server, and returns its result and the connection.
-    fn opened_by<T>(&self, send: &dyn Fn() -> T) -> (T, TcpStream) {
+    pub fn opened_by<T>(&self, send: &dyn Fn() -> T) -> (T, TcpStream) {
         thread::scope(|scope| {
             let connection = scope.spawn(|| self.accept());
             (send(), connection.join().unwrap())
@@ -39,7 +39,7 @@ impl Stream {
     }
 }
 
-fn write_chunk(mut connection: &TcpStream, word: &str) {
+pub fn write_chunk(mut connection: &TcpStream, word: &str) {
     write!(connection, "{:x}\r\n{word}\r\n", word.len()).unwrap();
 }
 

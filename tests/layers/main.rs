@@ -13,6 +13,7 @@ mod coalesce;
 mod flaky;
 mod grpc;
 mod hangs;
+mod hung_keys;
 mod keys;
 mod logs;
 mod nested_router;

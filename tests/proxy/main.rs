@@ -21,6 +21,7 @@ mod cors;
 mod deployment;
 mod evict_all;
 mod forwarding;
+mod hangs;
 mod harness;
 mod http;
 mod idempotency;

@@ -190,7 +190,8 @@ fn table(options: &ProxyOptions) -> Result<IdempotencyTable, CommandError> {
         .lease(options.lease)
         .max_in_flight(options.max_in_flight)
         .max_response_len(options.max_body)
-        .on_lease_expired(expired);
+        .on_lease_expired(expired)
+        .limit_advice("--backend-timeout-ms limits how long the backend may be idle");
     let url = options.shared_store();
     // A full memory store rejects new keys, so its records must expire.
     let never_expires = options.at_most_once && options.explicit_ttl.is_none() && url.is_some();
