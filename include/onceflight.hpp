@@ -819,7 +819,7 @@ public:
     Options &open_late(bool on = true) { return set(onceflight_options_set_open_late, on ? 1 : 0); }
     /// Sets how long an Event that grants a lead may stay unread in a Queue.
     Options &offer(Duration time) { return set(onceflight_options_set_offer_ms, time); }
-    /// Sets how long a caller may wait before the library logs a warning.
+    /// Sets how long callers may wait for the same lead before the library logs one warning.
     Options &log_wait_after(Duration time) { return set(onceflight_options_set_log_wait_after_ms, time); }
     /// Limits the number of keys in flight.
     Options &max_in_flight(std::uint64_t keys) { return set(onceflight_options_set_max_in_flight, keys); }
