@@ -302,18 +302,37 @@ OLDEST_RUST = Step(
 # A user's workspace may stay on an LTS release of tokio.
 TOKIO_LTS = Step("tokio-lts", "CARGO_TARGET_DIR=$TARGET/tokio-lts tests/released/tokio_lts.sh 1.51")
 
+DEPENDENCY_RANGES = Step("ranges", "CARGO_TARGET_DIR=$TARGET/ranges scripts/dependency_ranges.sh")
+NEWEST_DEPENDENCIES = Step("newest-dependencies", "scripts/newest_dependencies.sh")
+
 HAS_FREE_THREADED = "command -v python3.14t || command -v micromamba"
 
 # Bootstrapping a system and creating a network namespace require root.
 ROOT_ONLY = 'test "$(id -u)" = 0'
 
-# This installs the Python package from its source distribution, as a user without a clone would.
+# This builds the README's program from the archive that crates.io would serve.
+CRATE = """
+    export CARGO_TARGET_DIR=$TARGET/crate
+    rm -rf $CARGO_TARGET_DIR/package
+    cargo package --locked --allow-dirty --no-verify --package onceflight
+    tar -xzf $CARGO_TARGET_DIR/package/onceflight-*.crate -C $SCRATCH
+    cargo new --vcs none $SCRATCH/program
+    cp demo/examples/threads.rs $SCRATCH/program/src/main.rs
+    cd $SCRATCH/program
+    cargo add onceflight --path ../onceflight-*
+    cargo run"""
+
+# This installs the Python package from its source distribution, as a user without a clone would. A deprecation warning
+# fails the step, because pip builds with the newest setuptools, which will eventually reject the deprecated usage.
 PIP = """
     python3 -m venv $SCRATCH/venv
     . $SCRATCH/venv/bin/activate
-    pip install -q build
-    python -m build --sdist python -o $SCRATCH
-    CARGO_TARGET_DIR=$TARGET/pip pip install $SCRATCH/*.tar.gz
+    pip install -q build twine
+    python -m build --sdist python -o $SCRATCH >$SCRATCH/output 2>&1 || { cat $SCRATCH/output && false; }
+    if grep -A 20 DeprecationWarning $SCRATCH/output; then false; fi
+    CARGO_TARGET_DIR=$TARGET/pip pip wheel --no-cache-dir --wheel-dir $SCRATCH $SCRATCH/*.tar.gz
+    twine check --strict $SCRATCH/*.tar.gz $SCRATCH/*.whl
+    pip install $SCRATCH/*.whl
     cd / && python -c 'import onceflight; print("works", onceflight.library_version)' """
 
 # This installs the program as a user without a clone would. It fails if another package in the repository has a binary.
@@ -358,6 +377,7 @@ NIGHTLY: Sequence[Stage] = [
             Step("features", "ffi-tests/install/features.sh"),
             Step("dist", "make dist"),
             Step("clean-root", "packaging/dist_test.sh $TARGET/dist", need=ROOT_ONLY),
+            Step("crate", CRATE),
             Step("pip", PIP),
             Step("git", GIT),
         ],
@@ -374,6 +394,7 @@ NIGHTLY: Sequence[Stage] = [
             Step("docs-plain", DOCS),
             Step("site", "make docs"),
             Step("setup", "scripts/check_setup.py $TARGET/debug"),
+            Step("dependencies", "scripts/check_dependencies.py"),
             Step("installed", "scripts/check_transcripts.py --installed docs/*/{c-install,other-languages}.md"),
         ],
     ],
@@ -382,6 +403,8 @@ NIGHTLY: Sequence[Stage] = [
             asan("--locked --package onceflight --features capi --lib --tests"),
             OLDEST_RUST,
             TOKIO_LTS,
+            DEPENDENCY_RANGES,
+            NEWEST_DEPENDENCIES,
             *(fuzz(target, 60) for target in PARSERS),
         ],
         [tsan("--lib --test stress --test fingerprint --test alloc --test session --test idempotency"), TSAN_C, COST],
