@@ -120,6 +120,12 @@ class Cases:
         with self.assertLogs("onceflight"):
             self.assertEqual([load.renew()[0], load()[0]], ["broken", "last"])
 
+    def test_renew_without_a_ttl_leaves_no_stale_result(self):
+        for options in ({"stale_for": LONG}, {"renew_before": 1}):
+            with self.subTest(options):
+                load = self.decorated(Query(["old", LONG], ["none", 0], ["next", LONG]), **options)
+                self.assertEqual([load()[0], load.renew()[0], load()[0]], ["old", "none", "next"])
+
     def test_forget_during_the_work_caches_nothing(self):
         table, key = self.table(), self.key()
         table.run(key, lambda: table.forget(key), ttl=lambda _: LONG)

@@ -179,6 +179,9 @@ class Renewal:
         except TooLarge:
             warn(f"renew has not stored its result: {TOO_LARGE}")
             return value
+        if not self._ttl_ms and callable(self._options["ttl"]) and any(self._staleness):
+            # A replacement that is not cached leaves the old result's stale copy, which callers would get again.
+            self._table._invalidate(self._name)
         self._is_published = True
         result.warn()
         return result.value
