@@ -372,6 +372,22 @@ class Memory(InMemory, Cases, unittest.TestCase):
     limit = {"lease": LIMIT}
     long_enough = BRIEF
 
+    def test_leads_that_are_cancelled_with_their_followers_are_not_added_up(self):
+        table, clock = self.table(completed_ttl=LONG), Clock(self)
+
+        async def main():
+            for _ in range(4):
+                tasks = [asyncio.ensure_future(table.aio.run("k", asyncio.Event().wait)) for _ in range(2)]
+                while not table.stats().waiting:
+                    await asyncio.sleep(0)
+                for task in tasks:
+                    task.cancel()
+                await asyncio.wait(tasks)
+                clock.now += 20
+
+        asyncio.run(main())
+        self.assertEqual(self.logged, [])
+
 
 @on_every_store
 class Stores(Sqlite, Cases, unittest.TestCase):

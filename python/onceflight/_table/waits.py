@@ -143,7 +143,11 @@ class Wait(Follower):
         if code != E_TIMEOUT:
             self.core.long_waits.remote_leads.note_outcome(self.name)
         elif not self.is_probe:
-            self.give_up(self.core.leading.get(self.name))
+            leader = self.core.leading.get(self.name)
+            # Tasks are often cancelled together with their leader, whose lead must not be taken for a remote one.
+            has_lead_ended = leader is None and self.leader is not None and self._remote_lead is None
+            if not has_lead_ended:
+                self.give_up(leader)
         return code
 
     def check(self) -> float:
