@@ -1,10 +1,12 @@
 """Tests ``@dedupe`` on generators, where several readers share one stream."""
 
 import asyncio
+import gc
 import itertools
 import queue
 import threading
 import unittest
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 from stores import Sqlite
@@ -49,6 +51,23 @@ class Threads(Sqlite, unittest.TestCase):
             first.close()
             model.feed("is", "ready", None)
             self.assertEqual((list(second), list(slow), model.calls), (["is", "ready"], ["is", "ready"], 1))
+
+    def test_finished_stream_frees_its_items_without_the_garbage_collector(self):
+        @dedupe(Table())
+        def models():
+            yield Model()
+
+        @dedupe(Table())
+        async def models_async():
+            yield Model()
+
+        async def read():
+            return [weakref.ref(item) async for item in models_async()]
+
+        gc.disable()
+        self.addCleanup(gc.enable)
+        for (reference,) in ([weakref.ref(item) for item in models()], asyncio.run(read())):
+            until(lambda: reference() is None)
 
     def test_uncached_stream_ends_with_its_last_reader(self):
         stream = chat(Table(), model := Model("Tea"))

@@ -71,6 +71,10 @@ def forget_all(owner: object, prefix: bytes = b"") -> None:
                 forget(key)
 
 
+def _ignore_wait(since: float, is_leaving: bool) -> float:
+    return float("inf")
+
+
 class Stream:
     def __init__(self, key: Hashable, max_bytes: int) -> None:
         self.producer: Any = None
@@ -86,7 +90,7 @@ class Stream:
         self.expires_at = float("inf")
         self.on_unwanted: Callable[[], object] = lambda: None
         """Interrupts a producer that is waiting for its source. Any thread may call it."""
-        self.count_wait: Callable[[float, bool], float] = lambda since, is_leaving: float("inf")
+        self.count_wait: Callable[[float, bool], float] = _ignore_wait
         """Counts a reader's wait for another caller's item, and returns the seconds until it should be called again."""
         self._key, self._max_bytes, self._finishes = key, max_bytes, False
         self._items: Dict[int, Tuple[Any, int]] = {}  # Each item is paired with its size.
@@ -174,6 +178,7 @@ class Stream:
             self.has_ended, self._error = True, error
             self._trace = None if error is None else error.__traceback__
             self.on_unwanted = lambda: None
+            self.count_wait = _ignore_wait  # This breaks a reference cycle, so the items are freed immediately.
             self.close()
             self._notify()
 

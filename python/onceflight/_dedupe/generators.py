@@ -184,6 +184,7 @@ class Producer:
         self._items: Optional[List[Any]] = []
         """None once the items are too large to cache."""
         self._leader: Optional[Leader] = None
+        """The lead refers to this producer's work, so the work resets this attribute to break the reference cycle."""
 
     def run(self) -> None:
         self._begin(get_ident())
@@ -264,6 +265,7 @@ class Producer:
                     self._forget()
             raise Unfinished
         finally:
+            self._leader = None
             source.close()
             copies.write_back()
 
@@ -290,6 +292,7 @@ class Producer:
                 raise
         finally:
             is_reading = False
+            self._leader = None
             await source.aclose()
             copies.write_back()
         raise Unfinished
