@@ -136,8 +136,8 @@ impl Fixture {
         table.unwrap_or_else(|error| panic!("{}: {error}", self.url))
     }
 
-    /// Returns whether callers can read a write that a crash of the server then undoes. InnoDB
-    /// shows a commit to other connections before it has logged and acknowledged that commit.
+    /// Returns whether callers can read a write that a crash of the server then undoes. The
+    /// server shows a commit to other connections before it has logged and acknowledged it.
     pub fn shows_unlogged_writes(&self) -> bool {
         self.store == "mysql"
     }
