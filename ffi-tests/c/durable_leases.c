@@ -235,12 +235,13 @@ static const impatient_caller impatient_callers[] = {blocks_briefly, leaves_the_
 #define CALLERS (sizeof impatient_callers / sizeof impatient_callers[0])
 #define LOG_WAIT_AFTER_MS 100
 
-/* Takes the log's next warning about a long wait, if one arrives in time. */
+/* Takes the log's next warning about the hung leader, if one arrives in time. On a loaded machine,
+ * a slow claim can cause a warning about a local caller too. */
 static int next_long_wait(uint64_t timeout_ms, char *line, size_t capacity)
 {
     size_t size = capacity;
     while (onceflight_log_next(timeout_ms, line, &size) == ONCEFLIGHT_OK) {
-        if (strstr(line, " s for a key") != NULL)
+        if (strstr(line, in_memory() ? "which is led from" : "which another process leads") != NULL)
             return 1;
         size = capacity;
     }

@@ -56,9 +56,9 @@ fn task_stops_counting_when_its_lease_ends_but_not_while_a_heartbeat_renews_it()
             assert_eq!(runtime.block_on(one.run_async(key, work)).unwrap().value, response(1));
             remote
         };
-        let hung: Vec<_> = keys[..64].iter().map(hang).collect();
+        let running: Vec<_> = keys[..64].iter().map(hang).collect();
         pass(2 * SHORT);
         assert_eq!(!hang(&keys[64]).is_dropped(), recovers);
-        assert!(hung.iter().all(|remote| !remote.is_dropped()), "none is skipped or cancelled");
+        assert!(running.iter().all(|remote| !remote.is_dropped()), "none is skipped or cancelled");
     }
 }

@@ -22,7 +22,7 @@ mutate dropped-offer-not-passed-on offer::dropped_follower_passes_offer_on src/t
 mutate offer-ends-with-the-time-of-its-follower offer::offer_races_with_timeout src/table/begin.rs \
     's/(fn leave\b.*?)if (entry\.flight\.is_offered_to\(id\))/$1if !timed_out \&\& $2/s'
 mutate queued-after-leaving offer::dropped_follower_passes_offer_on src/table/begin.rs \
-    's/(fn leave\b.*?followers\.0)\.remove\(&id\);/$1.contains_key(&id);/s'
+    's/(fn leave\b.*?followers\.0)\.remove\(&id\);/$1.get(&id);/s'
 mutate offer-has-no-alarm offer::join_and_renewal_race_with_offer_expiry src/table/table.rs \
     's/self\.update_timer\(entry, effects\.over\);//'
 mutate offer-accepted-though-taken-back offer::renewal_races_with_accept src/table/begin.rs \

@@ -16,7 +16,7 @@ fn caches() -> [Builder<String, u64>; 3] {
 
 fn warnings_of_runs(table: &Table) -> usize {
     count_during(WARNING, || {
-        (0..3).for_each(|_| assert_eq!(table.run("k", || 1).unwrap().value, 1))
+        (0..3).for_each(|_| assert_eq!(table.run("k", || 1).unwrap().value, 1));
     })
 }
 
