@@ -28,6 +28,15 @@ const INTERVAL: u64 = 10;
 const LOG_AFTER: Duration = Duration::from_millis(20);
 const WARNING: &str = "for one response";
 
+/// The ways in which a service refuses a second request for a page.
+const REJECTIONS: [fn(Call); 5] = [
+    |call| call.respond(503, &[], "busy"),
+    |call| call.respond(429, &[], "busy"),
+    |call| call.respond(503, &[("cache-control", "no-store")], "busy"),
+    |call| call.respond(429, &[("cache-control", "no-store")], "busy"),
+    |call| call.fail(BackendError::Lost),
+];
+
 fn post() -> Request<TestBody> {
     request("POST", "/a", &[], "tea")
 }
@@ -154,6 +163,21 @@ impl Site {
         }
     }
 
+    /// Sends impatient clients until the clock shows `end`, and rejects each request except the
+    /// first. Returns the times of the rejected requests.
+    async fn reject_until(&mut self, end: u64, reject: fn(Call)) -> Vec<u64> {
+        let mut times = Vec::new();
+        while self.now() < end {
+            self.visit_until(self.now() + INTERVAL).await;
+            while self.calls.len() > 1 {
+                times.push(self.now());
+                reject(self.take_call(1));
+                self.collect_calls().await;
+            }
+        }
+        times
+    }
+
     /// Completes a write to another path.
     async fn write(&mut self, status: u16) {
         let write = send(&self.setup.service, request("POST", "/b", &[], "tea"));
@@ -256,6 +280,66 @@ fn error_of_a_newer_fetch_does_not_cancel_the_oldest() {
         assert!(!oldest.is_cancelled());
         oldest.respond(200, &[], "page");
         assert_eq!(read(follower).await.text, "page");
+    });
+}
+
+#[test]
+fn slow_page_completes_although_extra_requests_are_rejected() {
+    for reject in REJECTIONS {
+        for window in [Duration::ZERO, MAX_WAIT] {
+            let mut site = Site::new(|layer| layer.window(window));
+            run(async {
+                // The sender of the last rejected request is still waiting at the end.
+                let rejected = site.reject_until(3 * PERIOD + INTERVAL, reject).await;
+                assert_eq!(rejected, [1, 2, 3].map(|period| INTERVAL + period * PERIOD));
+                site.serve_all_from(0).await;
+                assert_eq!(site.clock.receiver_count(), 0);
+            });
+        }
+    }
+}
+
+#[test]
+fn hung_page_recovers_after_a_rejected_request() {
+    for reject in REJECTIONS {
+        let mut site = Site::new(|layer| layer);
+        run(async {
+            site.reject_until(2 * PERIOD, reject).await;
+            site.visit_until(2 * PERIOD + INTERVAL).await;
+            site.serve_all_from(1).await;
+            assert!(site.take_call(0).is_cancelled());
+            assert_eq!((site.requests_and_fetches(), site.clock.receiver_count()), (0, 0));
+        });
+    }
+}
+
+#[test]
+fn rejected_sender_gets_its_failure_after_a_whole_period() {
+    let mut site = Site::new(|layer| layer);
+    run(async {
+        let _sender = site.arrive().await;
+        site.arrive().await.abort();
+        site.advance(PERIOD / 2).await;
+        let rejected = site.arrive().await;
+        site.advance(PERIOD / 2).await;
+        site.take_call(1).respond(503, &[], "busy");
+        site.advance(PERIOD / 2 - 1).await;
+        assert!(!rejected.is_finished());
+        site.advance(1).await;
+        assert_eq!(read(rejected).await.text, "busy");
+    });
+}
+
+#[test]
+fn read_after_a_write_joins_no_resumed_fetch() {
+    let mut site = Site::new(|layer| layer);
+    run(async {
+        site.reject_until(PERIOD + 2 * INTERVAL, REJECTIONS[0]).await;
+        site.write(204).await;
+        let later = site.arrive().await;
+        site.serve_all_from(0).await;
+        site.take_call(0).respond(200, &[], "new");
+        assert_eq!(read(later).await.text, "new");
     });
 }
 

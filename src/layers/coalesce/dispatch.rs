@@ -6,7 +6,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use ::http::header::AGE;
@@ -116,13 +116,17 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
         let cached = fetch.cached();
         let step = if cached.is_some() { Step::Replays } else { Step::Waits };
         registry.settings.observer.notify(step, &head);
-        let Some((reader, outcome)) = waiter.wait(reader).await else {
-            explain::log_reason(
-                &head,
-                format_args!("it timed out waiting for the request in flight"),
-            );
-            waiter.replace_overdue(&key, &fetch);
-            continue;
+        let (reader, outcome) = match waiter.wait(reader).await {
+            Waited::Outcome(reader, outcome) => (reader, outcome),
+            Waited::FellBack => continue,
+            Waited::TimedOut => {
+                explain::log_reason(
+                    &head,
+                    format_args!("it timed out waiting for the request in flight"),
+                );
+                waiter.replace_overdue(&key, &fetch);
+                continue;
+            }
         };
         let cached = cached.filter(|_| Arc::ptr_eq(reader.fetch(), &fetch));
         let conflicts = waiter.conflicts(reader.fetch(), &outcome);
@@ -156,6 +160,14 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
     Ok(with_role(waiter.wait_as_sender(reader).await?, Role::Bypassed))
 }
 
+/// How a follower's wait ended.
+enum Waited {
+    Outcome(FetchReader, HeadOutcome),
+    /// A fetch failed, and the request keeps waiting for an older one.
+    FellBack,
+    TimedOut,
+}
+
 /// The state of a request until it has its response.
 struct Waiter<'s> {
     registry: &'s Arc<Registry>,
@@ -171,6 +183,10 @@ struct Waiter<'s> {
     readers: Vec<FetchReader>,
     /// The timeout for retries, which starts at the first failure.
     retry_timeout: Option<Task>,
+    /// The timeout of this request's first wait, if that wait ended before it.
+    first_timeout: Option<Task>,
+    /// Whether this request has itself waited for a whole period of `patience`.
+    has_waited_period: bool,
     past: PastMisses,
 }
 
@@ -204,6 +220,8 @@ impl<'s> Waiter<'s> {
             changes,
             readers,
             retry_timeout,
+            first_timeout: None,
+            has_waited_period: false,
             past,
         }
     }
@@ -254,6 +272,11 @@ impl<'s> Waiter<'s> {
         self.readers.iter().position(|reader| Arc::ptr_eq(reader.fetch(), fetch))
     }
 
+    /// Returns the [`address`] of the oldest fetch that this request waits for.
+    fn oldest(&self) -> Option<usize> {
+        self.readers.first().map(address)
+    }
+
     fn add_reader(&mut self, reader: FetchReader) {
         if self.readers.len() == MAX_FETCHES {
             self.readers.remove(1);
@@ -261,25 +284,59 @@ impl<'s> Waiter<'s> {
         self.readers.push(reader);
     }
 
-    /// Waits for the first outcome of any joined fetch. Returns `None` if the wait for `reader`
-    /// times out.
-    async fn wait(&mut self, reader: FetchReader) -> Option<(FetchReader, HeadOutcome)> {
+    /// Waits for the first outcome of any joined fetch, or until the wait for `reader` times out.
+    async fn wait(&mut self, reader: FetchReader) -> Waited {
         if reader.fetch().is_awaiting_head() {
             long_waits::watch(self.registry, reader.fetch());
         }
         self.add_reader(reader);
+        let oldest = self.oldest();
         let mut own_timeout = self.registry.settings.wait_timeout.as_ref().map(|sleep| sleep());
         let outcome = poll_fn(|cx| match self.poll_fetches(cx) {
             Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
             Poll::Pending => self.poll_timeout(&mut own_timeout, cx).map(|()| None),
         });
-        let (reader, outcome) = outcome.await?;
+        let outcome = outcome.await;
+        self.has_waited_period |= own_timeout.is_none();
+        self.first_timeout = self.first_timeout.take().or(own_timeout);
+        let Some((reader, outcome)) = outcome else { return Waited::TimedOut };
+        if oldest != Some(address(&reader)) && self.fall_back(reader.fetch()) {
+            return Waited::FellBack;
+        }
         // After a failure, the other fetches may still respond. They could be cancelled if this
         // request left them.
         if outcome.headers().is_some() {
             self.readers.clear();
+            self.first_timeout = None;
         }
-        Some((reader, outcome))
+        Waited::Outcome(reader, outcome)
+    }
+
+    /// Returns whether this request keeps waiting for its older fetches now that `newer` has an
+    /// outcome, and if so, lets later requests wait for them too. A service may reject a second
+    /// request for a slow page. If all readers took that failure, they would cancel the slow fetch.
+    fn fall_back(&mut self, newer: &Arc<Fetch>) -> bool {
+        let falls_back = self.compared.reads
+            && !self.readers.is_empty()
+            && newer.sharing.get().is_none_or(|sharing| sharing.is_failure)
+            && self.poll_period(&mut Context::from_waker(Waker::noop())).is_pending();
+        if falls_back {
+            let key = self.compared.key(self.aspects, self.changes);
+            self.registry.forget(&key, newer);
+            self.registry.resume_overdue(&key);
+        }
+        falls_back
+    }
+
+    /// Polls whether this request has itself waited for a whole period.
+    fn poll_period(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if !self.has_waited_period
+            && let Some(sleep) = &self.registry.settings.wait_timeout
+        {
+            ready!(self.first_timeout.get_or_insert_with(|| sleep()).as_mut().poll(cx));
+            self.has_waited_period = true;
+        }
+        Poll::Ready(())
     }
 
     /// Polls the timeout for the most recently joined fetch.
@@ -424,6 +481,27 @@ impl<'s> Waiter<'s> {
         })
     }
 
+    /// Polls this request's own fetch. If the request falls back to older fetches, `failure` holds
+    /// the outcome until those have ended, or the request has waited for a whole period.
+    fn poll_own(
+        &mut self,
+        reader: &mut FetchReader,
+        failure: &mut Option<Box<HeadOutcome>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<HeadOutcome> {
+        if failure.is_none() {
+            let outcome = ready!(reader.poll_head(cx));
+            if !self.fall_back(reader.fetch()) {
+                return Poll::Ready(outcome);
+            }
+            *failure = Some(Box::new(outcome));
+        }
+        if !self.readers.is_empty() {
+            ready!(self.poll_period(cx));
+        }
+        Poll::Ready(*failure.take().expect("the fetch has failed"))
+    }
+
     /// Waits for this request's own response, or for a suitable response from a fetch that the
     /// request joined earlier.
     async fn wait_as_sender<R, E: 'static>(
@@ -434,18 +512,27 @@ impl<'s> Waiter<'s> {
             // This write is already executing, so only its own response is valid.
             self.readers.clear();
         }
+        let mut failure = None;
         loop {
+            let oldest = self.oldest();
             let (earlier, outcome) = poll_fn(|cx| match self.poll_fetches(cx) {
                 Poll::Ready((earlier, outcome)) => Poll::Ready((Some(earlier), outcome)),
-                Poll::Pending => reader.poll_head(cx).map(|outcome| (None, outcome)),
+                Poll::Pending => {
+                    self.poll_own(&mut reader, &mut failure, cx).map(|own| (None, own))
+                }
             })
             .await;
             let Some(earlier) = earlier else { return for_sender(reader, outcome) };
             match outcome {
+                _ if oldest != Some(address(&earlier)) && self.fall_back(earlier.fetch()) => {}
                 _ if !self.conflicts(earlier.fetch(), &outcome).is_empty() => {}
                 HeadOutcome::Shared(head) => {
                     let mut own_outcome = None;
+                    let has_failed = failure.is_some();
                     let result = poll_fn(|cx| {
+                        if has_failed {
+                            return Poll::Pending;
+                        }
                         reader.poll_head(cx).map(|outcome| own_outcome = Some(outcome))
                     });
                     let page =
@@ -463,6 +550,11 @@ impl<'s> Waiter<'s> {
             }
         }
     }
+}
+
+/// Identifies a reader's fetch without keeping it alive.
+fn address(reader: &FetchReader) -> usize {
+    Arc::as_ptr(reader.fetch()).addr()
 }
 
 /// Converts the outcome of a fetch into its sender's result.

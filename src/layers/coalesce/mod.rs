@@ -29,7 +29,9 @@
 //! # Which readers get the response
 //!
 //! The sender always gets its own response or error, unless a fetch that it joined earlier responds
-//! first. For example, suppose that five GETs of one URL arrive, two from Safari and three from
+//! first, or it keeps waiting for such a fetch after a failure, as in the table's second row.
+//!
+//! For example, suppose that five GETs of one URL arrive, two from Safari and three from
 //! Firefox. A Firefox request is the sender, and the response has `Vary: User-Agent`. The other two
 //! Firefox requests get that response. The Safari requests have a miss and retry: one starts a new
 //! fetch, and the other joins that fetch.
@@ -39,6 +41,7 @@
 //! | the response | `Miss` | the request |
 //! |-|-|-|
 //! | hasn't arrived within `patience` | | retries, and also keeps waiting for this fetch. It takes the first response that it is allowed to get. For a read, the time counts from the fetch's first follower. A write counts its own time, and waits without retrying if it is the only remaining reader |
+//! | is an error, a 5xx or a 429, while a read also waits for an older fetch | | keeps waiting for the older fetch, unless it has itself waited for the whole `patience` |
 //! | is an error or exceeds the memory limit, and its sender was cancelled | | gets the response or error if it is the reader that polled the inner service (`FetchReader::deliver_unshared`) |
 //! | exceeds the memory limit | `OutOfMemory` | bypasses |
 //! | depends on an aspect in which the request differs from the sender | `Differs` | retries with a key that includes the response's aspects |
@@ -205,7 +208,8 @@ impl CoalesceLayer {
     /// has left. After the timeout, one waiting request is forwarded, so a slow page gets one more
     /// request per period. All waiting requests take whichever response arrives first. Later
     /// requests also wait for the oldest unfinished request, unless a write has succeeded since it
-    /// began.
+    /// began. If the extra request fails with an error, a 5xx or a 429, a request that hasn't itself
+    /// waited for the whole timeout keeps waiting for the older one.
     ///
     /// A [coalesced write](Identity::coalesce) is forwarded only after it has itself waited for the
     /// whole timeout. It is then executed a second time.

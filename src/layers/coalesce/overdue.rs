@@ -5,7 +5,8 @@
 //! own. The first read that finds an overdue fetch starts a new one.
 //!
 //! A fetch is cancelled when its last reader leaves. Later reads therefore join the overdue fetches
-//! too. Otherwise a page that takes longer than `patience` might never complete.
+//! too. Otherwise a page that takes longer than `patience` might never complete. If the new
+//! fetch fails, the overdue one takes its place for another period (`Waiter::fall_back`).
 //!
 //! No lock is held while another is taken, or while a sleep future is created, polled or dropped.
 
@@ -46,6 +47,16 @@ enum TimeoutStage {
 }
 
 impl FetchTimeout {
+    /// Gives the fetch another period, which starts when a follower next waits for it.
+    pub fn restart(&self) {
+        let mut stage = self.stage.lock();
+        if !matches!(*stage, TimeoutStage::Stopped) {
+            let previous = mem::take(&mut *stage);
+            drop(stage);
+            drop(previous);
+        }
+    }
+
     /// Drops the sleep future, whose waker would otherwise keep the fetch alive.
     pub fn stop(&self) {
         let previous = mem::replace(&mut *self.stage.lock(), TimeoutStage::Stopped);
@@ -128,8 +139,8 @@ impl OverdueFetches {
     }
 
     /// Removes a fetch that no longer awaits its head. If the fetch got a response other than a
-    /// 5xx, the key has recovered and all its fetches are removed, so that a later request can't
-    /// get an older response than that one.
+    /// failure, the key has recovered and all its fetches are removed, so that a later request
+    /// can't get an older response than that one.
     pub fn remove(&self, fetch: &Arc<Fetch>) {
         if !self.has_entries.load(SeqCst) {
             return;

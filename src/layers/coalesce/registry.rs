@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::task::Wake;
 use std::time::{Duration, SystemTime};
 
-use ::http::response;
+use ::http::{StatusCode, response};
 
 use super::explain::LatestFetches;
 use super::fetch::{Fetch, SentRequest};
@@ -95,7 +95,10 @@ impl Registry {
         let fits = len <= settings.max_body as u64;
         let depends =
             if fits { depends(&sent.identity, sender, response) } else { Err("is too long") };
-        let is_failure = response.status.is_server_error();
+        // While a fetch is overdue, a 429 may only mean that the service allows one request at a time.
+        let is_failure = response.status.is_server_error()
+            || response.status == StatusCode::TOO_MANY_REQUESTS
+                && !self.overdue.get(&sent.key).is_empty();
         if sender.reads && !is_failure {
             match depends {
                 Ok(aspects) => self.hints.record_shareable(sender, aspects),
@@ -139,6 +142,19 @@ impl Registry {
     /// Removes a fetch from the table, unless another one has replaced it.
     pub fn forget(&self, key: &FetchKey, fetch: &Arc<Fetch>) {
         let _ = self.table.forget_matching(key, |cached| Arc::ptr_eq(cached, fetch));
+    }
+
+    /// Puts a key's most recent overdue fetch back into the table for another period, unless the key
+    /// has a newer fetch. Otherwise each later request would be sent to the inner service.
+    pub fn resume_overdue(&self, key: &FetchKey) {
+        let Some(fetch) = self.overdue.get(key).pop() else { return };
+        let Ok(TryBegin::Lead(lead)) = self.table.try_begin(key) else { return };
+        fetch.timeout.restart();
+        let _ = lead.complete_for(Arc::clone(&fetch), Duration::MAX);
+        // If the fetch ended before the insertion, nothing else would remove it.
+        if !fetch.is_awaiting_head() {
+            self.forget(key, &fetch);
+        }
     }
 
     /// Caches a complete response.

@@ -34,8 +34,8 @@ pub(super) struct Sharing {
     /// The aspects in which other requests must equal the sender, or the reason why the response is
     /// unshareable.
     pub depends: Result<Aspects, &'static str>,
-    /// Whether the response is a 5xx, which says nothing about whether the next response can be
-    /// shared.
+    /// Whether the response is a 5xx, or a 429 while its key has an overdue fetch. A failure says
+    /// nothing about whether the next response can be shared.
     pub is_failure: bool,
     pub cached: Option<CacheMetadata>,
 }
