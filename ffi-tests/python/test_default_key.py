@@ -19,7 +19,7 @@ from zoneinfo import ZoneInfo
 
 from onceflight import CalleeFailed, Table, dedupe
 from onceflight._dedupe.arguments import ArgumentKey
-from onceflight._table import run
+from onceflight._table import stored
 from onceflight._values.names import encode_argument
 
 from stores import Sqlite
@@ -241,7 +241,7 @@ class FailureInAnotherProcess(Sqlite, unittest.TestCase):
         # No event shows that another process waits, so this repeats until the follower has read the leader's record.
         for attempt in range(10):
             scope, followers, head_start = self.key(), [], 0.02 * 2**attempt
-            with mock.patch.object(run, "read", wraps=run.read) as read:
+            with mock.patch.object(stored, "read", wraps=stored.read) as read:
                 self.assertRaises(LookupError, dedupe(self.table(), scope=scope, **options)(lead), "tea")
                 with self.assertRaises(Exception) as raised:
                     followers[0].result()

@@ -19,6 +19,10 @@ django.setup()
 logging.basicConfig(format="%(message).40s", stream=sys.stdout)
 from django.db import connection, transaction
 
+def report(*values):
+    # A single write keeps a background thread's log message out of the line.
+    sys.stdout.write(" ".join(map(str, values)) + "\\n")
+
 def execute(sql):
     with connection.cursor() as cursor:
         return cursor.execute(sql).fetchall()
@@ -28,19 +32,19 @@ table = Table(url)
 for key in "one", "one":
     try:
         with transaction.atomic():
-            print(table.run(key, lambda: execute("INSERT INTO orders VALUES (7) RETURNING number")))
+            report(table.run(key, lambda: execute("INSERT INTO orders VALUES (7) RETURNING number")))
     except Unrecorded as error:
-        print(type(error).__name__, error.value, "onceflight.django" in str(error))
+        report(type(error).__name__, error.value, "onceflight.django" in str(error))
 with transaction.atomic():
-    print(table.run("reads", lambda: execute("SELECT count(*) FROM orders")))
-print(table.run("outside", lambda: execute("INSERT INTO orders VALUES (8) RETURNING number")))
+    report(table.run("reads", lambda: execute("SELECT count(*) FROM orders")))
+report(table.run("outside", lambda: execute("INSERT INTO orders VALUES (8) RETURNING number")))
 if not url.endswith(file):
     logging.disable()
     for rolls_back in True, False, False:
         with transaction.atomic():
             table.run("undone", lambda: execute("INSERT INTO orders VALUES (9)"))
             transaction.set_rollback(rolls_back)
-    print(execute("SELECT count(*) FROM orders WHERE number = 9"))
+    report(execute("SELECT count(*) FROM orders WHERE number = 9"))
 """
 
 
