@@ -173,7 +173,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                     Some(position) => slab.record_failed_refresh(position),
                     None => {}
                 }
-                let is_ttl_missing = self.config.lacks_ttl()
+                let is_ttl_missing = self.needs_full_completion
+                    && self.config.lacks_ttl()
                     && keep
                     && own_ttl.is_none()
                     && !entry.options(&self.defaults).overrides_ttl_hook;

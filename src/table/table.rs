@@ -20,10 +20,10 @@ use std::sync::{Arc, Weak};
 use super::config::TableConfig;
 use super::entries::{Entries, Slot};
 use super::entry::{
-    Entry, Followers, LeadOptions, NO_FOLLOWERS, Refresh, StoredKey, StoredResponse,
+    Entry, Extras, Followers, LeadOptions, NO_FOLLOWERS, Refresh, StoredKey, StoredResponse,
 };
 use super::flight::{
-    FlightContext, FlightEvent, FlightStage, FollowerQueue, ToCaller, ToFollowers,
+    FlightContext, FlightEvent, FlightStage, FollowerQueue, LeadId, ToCaller, ToFollowers,
 };
 use super::long_waits::LongWaits;
 use super::lost::{DormantFlights, Ticket};
@@ -291,8 +291,23 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         if let Some(waiters) = &extras.waiters {
             waiters.leader.store(thread, Ordering::Relaxed);
         }
+        // Most flights have no lease, and so never have a timer.
+        if flight.until() == NEVER && extras.timer_key.is_none() {
+            return;
+        }
         let waited_for = !over && extras.followers.len() > 0 && flight.until() != NEVER;
         let wanted = lead.filter(|_| waited_for).map(|lead| (flight.until(), lead));
+        self.replace_timer(extras, hash, wanted);
+    }
+
+    /// Makes a flight's timer fire at the wanted time for the wanted lead, or cancels it.
+    #[inline(never)]
+    fn replace_timer(
+        &self,
+        extras: &mut Extras<K, R>,
+        hash: u32,
+        wanted: Option<(Timestamp, LeadId)>,
+    ) {
         if extras.timer_key.map(|(at, lead, _)| (at, lead)) == wanted {
             return;
         }
