@@ -58,6 +58,9 @@ impl Write for Log {
 
 #[test]
 fn each_response_has_a_span_and_is_counted() {
+    // While only one dispatcher exists, tracing asks the thread that first reaches a span whether it
+    // is enabled. Another test's thread would then disable the span for this test too.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let (counted, log) = (Counted::default(), Log::default());
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt()
