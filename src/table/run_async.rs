@@ -9,9 +9,9 @@ use std::borrow::Borrow;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::hash::{BuildHasher, Hash};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use super::entry::Refresh;
@@ -68,7 +68,8 @@ where
             return Ok(outcome);
         }
         let work = infallible(Box::pin(work));
-        self.request(key).run_shared(work).await.map_err(RunError::into_table_error)
+        let mut call = pin!(self.request(key).run_shared(work));
+        poll_fn(|cx| poll_outlined(call.as_mut(), cx)).await.map_err(RunError::into_table_error)
     }
 
     /// Like [`run_async`](Self::run_async), for work that can fail. Errors are shared exactly as
@@ -99,7 +100,8 @@ where
         if let Some(outcome) = self.replay_fresh(key) {
             return Ok(outcome);
         }
-        self.request(key).run_shared(Box::pin(work)).await
+        let mut call = pin!(self.request(key).run_shared(Box::pin(work)));
+        poll_fn(|cx| poll_outlined(call.as_mut(), cx)).await
     }
 
     /// Serves a cache hit for a request with default options. Building the futures of the general
@@ -138,7 +140,8 @@ where
         if let Some(outcome) = self.replay_fresh() {
             return Ok(outcome);
         }
-        self.run_shared(infallible(Box::pin(work))).await.map_err(RunError::into_table_error)
+        let mut call = pin!(self.run_shared(infallible(Box::pin(work))));
+        poll_fn(|cx| poll_outlined(call.as_mut(), cx)).await.map_err(RunError::into_table_error)
     }
 
     /// See [`DedupTable::try_run_async`].
@@ -149,7 +152,8 @@ where
         if let Some(outcome) = self.replay_fresh() {
             return Ok(outcome);
         }
-        self.run_shared(Box::pin(work)).await
+        let mut call = pin!(self.run_shared(Box::pin(work)));
+        poll_fn(|cx| poll_outlined(call.as_mut(), cx)).await
     }
 
     /// Serves a cache hit if the request has default options. The lookup knows none of the
@@ -205,6 +209,13 @@ where
         };
         Ok(Outcome { value, role })
     }
+}
+
+/// Polls the general path in a function of its own. A public method's future then stays small
+/// enough to be inlined into its caller, so that a hit's result does not pass through memory.
+#[inline(never)]
+fn poll_outlined<F: Future>(future: Pin<&mut F>, cx: &mut Context<'_>) -> Poll<F::Output> {
+    future.poll(cx)
 }
 
 async fn infallible<V>(work: impl Future<Output = V>) -> Result<V, Infallible> {
