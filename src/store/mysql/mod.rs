@@ -9,7 +9,7 @@
 //! | none | in progress | `sql/insert.sql` |
 //! | claimable | in progress | `sql/replace.sql`, after the record was read and evaluated |
 //! | in progress | completed, released, tombstone | `UPDATE … WHERE id, token, epoch, state = 1` |
-//! | any | tombstone | `forget`, `evict` |
+//! | any | tombstone | `forget`, `evict` (see `invalidate.rs`) |
 //! | tombstone or expired, after the grace period | none | `purge` |
 //!
 //! 1. A replay, like any other claim that does not lead, takes two statements: an insert that
@@ -36,6 +36,7 @@ mod connection;
 pub(super) mod dialect;
 mod fault;
 mod fences;
+mod invalidate;
 mod listener;
 mod login;
 mod many;
@@ -61,13 +62,13 @@ use super::pool::Pool;
 use super::sql::claim::ClaimOrder;
 use super::sql::ops::{self, HighestEpoch};
 use super::sql::retry::RetryPolicy;
-use super::sql::rows::{self, Cells};
+use super::sql::rows;
 use super::sql::scan::ResumableScan;
 use super::sql::steps::SqlReply;
 use super::sql::{self, SqlParams, SqlRun};
 use super::{
-    Claim, Claimed, Held, MysqlStatement, News, Record, RecordId, RecordKey, RecordState, Release,
-    Response, Settled, Store, Token, Undecided,
+    Claim, Claimed, Held, MysqlStatement, News, Record, RecordId, RecordKey, Release, Response,
+    Settled, Store, Token, Undecided,
 };
 use crate::error::Error;
 use crate::platform::clock;
@@ -263,28 +264,11 @@ impl Store for MysqlStore {
     }
 
     fn forget(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
-        let (mut run, id) = (self.until(deadline), key.id());
-        let mut first = None;
-        while let Some(row) = run.rows(MysqlStatement::Look, &[("id", (&id.0).into())])?.first() {
-            let (found, cells) = (rows::owner(row, id)?, Cells { row, id });
-            let epoch = found.held.epoch;
-            if *first.get_or_insert(epoch) != epoch {
-                break;
-            }
-            let params = [
-                ("id", (&id.0).into()),
-                ("scope", key.scope().into()),
-                ("key", key.key().into()),
-                ("epoch", epoch.into()),
-                ("state", cells.optional_number(2)?.into()),
-            ];
-            if run.count(MysqlStatement::Forget, &params)? > 0 {
-                let is_live = cells.flag(4)?;
-                return Ok(is_live && found.state != RecordState::InProgress);
-            }
-            self.read(key, deadline)?; // Fails if the record belongs to another key.
-        }
-        Ok(false)
+        invalidate::forget(self, key, deadline)
+    }
+
+    fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
+        invalidate::evict(self, key.id(), deadline)
     }
 
     fn undecided(&self, max: usize, deadline: Instant) -> Result<Vec<Undecided>, Error> {

@@ -246,6 +246,12 @@ impl SqlRun for PoolRunner<'_> {
     }
 }
 
+/// Returns the epoch of a record. The other columns are not decoded, because they may be corrupt.
+fn read_epoch(run: &mut impl SqlRun, id: RecordId) -> Result<Option<i64>, Error> {
+    let rows = run.rows(PostgresStatement::Look, &[("id", (&id.0).into())])?;
+    rows.first().map_or(Ok(None), |row| Cells { row, id }.optional_number(1))
+}
+
 impl fmt::Debug for PostgresStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The configuration is omitted because it contains the password.
@@ -300,7 +306,7 @@ impl Store for PostgresStore {
 
     fn forget(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
         let (mut run, id) = (self.until(deadline), key.id());
-        let Some(epoch) = ops::epoch(&mut run, id)? else { return Ok(false) };
+        let Some(epoch) = read_epoch(&mut run, id)? else { return Ok(false) };
         let params = [
             ("id", (&id.0).into()),
             ("scope", key.scope().into()),
@@ -312,10 +318,22 @@ impl Store for PostgresStore {
                 return Ok(row.get("live"));
             }
             self.read(key, deadline)?; // Fails if the record belongs to another key.
-            if ops::epoch(&mut run, id)? != Some(epoch) {
+            if read_epoch(&mut run, id)? != Some(epoch) {
                 return Ok(false);
             }
         }
+    }
+
+    fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
+        let (mut run, id) = (self.until(deadline), key.id());
+        while let Some(epoch) = read_epoch(&mut run, id)? {
+            // If a new lead has changed the epoch in the meantime, retry with that epoch.
+            let params = [("id", (&id.0).into()), ("epoch", epoch.into())];
+            if run.count(PostgresStatement::Evict, &params)? > 0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn undecided(&self, max: usize, deadline: Instant) -> Result<Vec<Undecided>, Error> {

@@ -6,13 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::SqlStatement::{
-    self, Abandon, Checkpoint, Complete, Evict, List, Look, Read, Release as ReleaseStatement,
-    Renew,
+    self, Abandon, Checkpoint, Complete, List, Look, Read, Release as ReleaseStatement, Renew,
 };
 use super::claim::{ClaimAction, ClaimOrder, ExistingRecord, SqlClaim};
-use super::rows::{self, Cells, RecordOwner, SqlRow};
+use super::rows::{self, RecordOwner, SqlRow};
 use super::steps::{Blocking, run_blocking};
-use super::{SqlParam, SqlParams, SqlRun, lead};
+use super::{SqlParams, SqlRun, lead};
 use crate::error::{Error, ErrorKind};
 use crate::platform::sync::AtomicU64;
 use crate::store::checkpoints::next_checkpoint;
@@ -48,10 +47,6 @@ macro_rules! delegate_to_ops {
 
         fn list(&self, scope: &[u8], after: Option<RecordId>, max: usize, deadline: Instant) -> Result<Vec<Record>, Error> {
             ops::list(&mut self.until(deadline), scope, after, max)
-        }
-
-        fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
-            ops::evict(&mut self.until(deadline), key.id())
         }
     };
 }
@@ -213,12 +208,6 @@ pub(in crate::store) fn read_owner(
     rows.first().map(|row| rows::owner(row, id)).transpose()
 }
 
-/// Returns the epoch of a record. The other columns are not decoded, because they may be corrupt.
-pub(in crate::store) fn epoch(run: &mut impl SqlRun, id: RecordId) -> Result<Option<i64>, Error> {
-    let rows = run.rows(Look, &[("id", (&id.0).into())])?;
-    rows.first().map_or(Ok(None), |row| Cells { row, id }.optional_number(1))
-}
-
 pub(in crate::store) fn read(
     run: &mut impl SqlRun,
     key: &RecordKey,
@@ -255,16 +244,6 @@ pub(in crate::store) fn list(
 
 fn is_unexpired(record: &Record) -> bool {
     record.expires_in != Some(Duration::ZERO)
-}
-
-pub(in crate::store) fn evict(run: &mut impl SqlRun, id: RecordId) -> Result<bool, Error> {
-    while let Some(epoch) = epoch(run, id)? {
-        // If a new lead has changed the epoch in the meantime, retry with that epoch.
-        if run.count(Evict, &[("id", (&id.0).into()), ("epoch", SqlParam::Int(epoch))])? > 0 {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 fn check_size<T: SqlRun>(run: &T, what: &str, size: usize) -> Result<(), Error> {
