@@ -8,9 +8,9 @@
 //! |-|-|-|
 //! | 1 | `identity/` | the request gets a key from the parts that are always compared |
 //! | 2 | `dispatch.rs`, `registry.rs` | it joins the fetch with that key, or starts a new fetch |
-//! | 3 | `fetch.rs`, `reader.rs` | it waits for the response head; any reader may poll the inner service on behalf of all readers |
+//! | 3 | `waiter.rs`, `fetch.rs`, `reader.rs` | it waits for the response head; any reader may poll the inner service on behalf of all readers |
 //! | 4 | `sharing.rs`, `pages.rs`, `search.rs` | the response decides which readers may get it; each other reader has a *miss* (`miss.rs`) |
-//! | 5 | `buffer.rs` | each reader consumes the body at its own pace |
+//! | 5 | `responses.rs`, `buffer.rs` | each reader gets its response, and consumes the body at its own pace |
 //!
 //! `hints.rs` remembers the results of step 4, so that later requests avoid useless waits.
 //! `writes.rs` and `invalidation.rs` keep requests from joining a fetch that started before a
@@ -74,8 +74,10 @@ mod overdue;
 mod pages;
 mod reader;
 mod registry;
+mod responses;
 mod search;
 mod sharing;
+mod waiter;
 mod writes;
 
 use std::fmt;
