@@ -331,6 +331,25 @@ fn rejected_sender_gets_its_failure_after_a_whole_period() {
 }
 
 #[test]
+fn period_after_a_rejection_passes_without_followers() {
+    let mut site = Site::new(|layer| layer);
+    run(async {
+        let _sender = site.arrive().await;
+        site.arrive().await.abort();
+        site.advance(PERIOD).await;
+        let rejected = site.arrive().await;
+        site.take_call(1).respond(503, &[], "busy");
+        site.collect_calls().await;
+        rejected.abort();
+        site.advance(PERIOD).await;
+        let later = site.arrive().await;
+        assert_eq!(site.call_times(), [0, 2 * PERIOD]);
+        site.take_call(1).respond(200, &[], "new");
+        assert_eq!(read(later).await.text, "new");
+    });
+}
+
+#[test]
 fn read_after_a_write_joins_no_resumed_fetch() {
     let mut site = Site::new(|layer| layer);
     run(async {

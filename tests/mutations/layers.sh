@@ -43,16 +43,20 @@ mutate shared-key visitors::public_path_overrides_only_no_store_and_no_cache coa
 mutate shared-form visitors::page_with_a_key_goes_only_to_its_sender coalesce/dispatch.rs 's/if page == Page::WithoutKey/if true/'
 mutate stream-stampede coalesce::one_follower_sends_after_the_timeout coalesce/dispatch.rs \
     's/(replace_overdue\(&key, &fetch\);\s+)continue;/$1break;/'
-mutate stuck-page hangs::reads_recover_although_no_client_waits_a_whole_period coalesce/dispatch.rs \
+mutate stuck-page hangs::reads_recover_although_no_client_waits_a_whole_period coalesce/waiter.rs \
     's/has_elapsed \|\| is_overdue/has_elapsed || false && is_overdue/'
-mutate stuck-slow-page hangs::slow_page_completes_for_impatient_clients coalesce/dispatch.rs \
+mutate stuck-slow-page hangs::slow_page_completes_for_impatient_clients coalesce/waiter.rs \
     's/if self\.position\(&fetch\)\.is_none\(\)/if false/'
-mutate stuck-before-a-write hangs::read_after_a_write_joins_no_overdue_fetch coalesce/dispatch.rs \
+mutate stuck-before-a-write hangs::read_after_a_write_joins_no_overdue_fetch coalesce/waiter.rs \
     's/&& !self\.follows_write_since\(&fetch\)//'
-mutate stuck-write hangs::coalesced_write_counts_only_its_own_wait coalesce/dispatch.rs \
+mutate stuck-after-a-rejection hangs::period_after_a_rejection_passes_without_followers coalesce/registry.rs \
+    's/is_overdue\(&fetch, sleep\);/if false { $& }/'
+mutate stuck-rejected-page hangs::slow_page_completes_although_extra_requests_are_rejected coalesce/waiter.rs \
+    's/let falls_back = self/let falls_back = false && self/'
+mutate stuck-write hangs::coalesced_write_counts_only_its_own_wait coalesce/waiter.rs \
     's/let has_timed_out = if self\.compared\.reads/let has_timed_out = if true/'
 mutate shared-stale window::a_response_is_replayed_as_long_as_it_is_fresh coalesce/sharing.rs 's/lifetime\.saturating_sub\(age\)/lifetime/'
-mutate stream-last hangs::last_reader_is_forwarded_unless_it_is_a_write coalesce/dispatch.rs 's/ && !reader\.is_last\(\)//'
+mutate stream-last hangs::last_reader_is_forwarded_unless_it_is_a_write coalesce/waiter.rs 's/ && !reader\.is_last\(\)//'
 mutate stream-locked readers::leaving_reader_drops_its_waker_outside_the_lock coalesce/buffer.rs \
     's/self\.dropped\.waker = removed\.waker\.take\(\);/drop(removed.waker.take());/'
 mutate stream-ended readers::no_reader_depends_on_another coalesce/reader.rs \

@@ -47,7 +47,7 @@ enum TimeoutStage {
 }
 
 impl FetchTimeout {
-    /// Gives the fetch another period, which starts when a follower next waits for it.
+    /// Gives the fetch another period, which the next call of [`is_overdue`] starts.
     pub fn restart(&self) {
         let mut stage = self.stage.lock();
         if !matches!(*stage, TimeoutStage::Stopped) {

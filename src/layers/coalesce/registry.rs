@@ -12,7 +12,7 @@ use super::fetch::{Fetch, SentRequest};
 use super::hints::Hints;
 use super::identity::{Aspects, FetchKey, Identity};
 use super::long_waits::LongWaits;
-use super::overdue::OverdueFetches;
+use super::overdue::{OverdueFetches, is_overdue};
 use super::pages;
 use super::sharing::{
     CacheMetadata, Freshness, Sharing, depends, freshness, has_lifetime, may_share_write,
@@ -154,6 +154,10 @@ impl Registry {
         // If the fetch ended before the insertion, nothing else would remove it.
         if !fetch.is_awaiting_head() {
             self.forget(key, &fetch);
+        }
+        // The period starts now, because no follower may be waiting that would start it.
+        if let Some(sleep) = &self.settings.wait_timeout {
+            is_overdue(&fetch, sleep);
         }
     }
 
