@@ -135,19 +135,22 @@ pub fn assert_timely<T>(time: Duration, call: impl FnOnce() -> T) -> T {
 }
 
 /// Completes all keys below `end` and any later ones that were started, then checks the invariants.
+/// `has_crashed` says whether the server may have been killed.
 pub fn check_invariants(
     fixture: &Fixture,
     mut caller: Caller<'_>,
     ledger: &Path,
     end: u64,
+    has_crashed: bool,
 ) -> Summary {
     let begun = ledger::read(ledger).keys().next_back().map_or(0, |last| last + 1);
     for key in 0..end.max(begun) {
         while !caller.request_key(key, MAX_WAIT) {}
     }
     let keys = ledger::read(ledger);
+    let allows_unrecorded = has_crashed && fixture.shows_unlogged_writes();
     for (key, history) in &keys {
-        check_key(fixture, caller.table, *key, history);
+        check_key(caller.table, *key, history, allows_unrecorded);
     }
     let count_keys = |predicate: fn(&History) -> bool| {
         keys.values().filter(|history| predicate(history)).count()
@@ -169,11 +172,11 @@ pub struct Summary {
     pub doubled: usize,
 }
 
-fn check_key(fixture: &Fixture, table: &IdempotencyTable, key: u64, history: &History) {
+fn check_key(table: &IdempotencyTable, key: u64, history: &History, allows_unrecorded: bool) {
     let record = table.look_up(name(key)).expect("the store").expect("a record");
     assert_eq!(record.state, RecordState::Completed, "key {key}");
     let value = value_of(&record.response.expect("completed"));
-    if let Err(violation) = check_results(history, value, fixture.shows_unlogged_writes()) {
+    if let Err(violation) = check_results(history, value, allows_unrecorded) {
         panic!("key {key} is {value}, but {violation}: {history:?}");
     }
     for pair in history.effects.windows(2) {

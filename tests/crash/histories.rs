@@ -83,7 +83,7 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
         random,
         counters: &counters,
     };
-    let summary = caller::check_invariants(fixture, caller, &path, reached() + 1);
+    let summary = caller::check_invariants(fixture, caller, &path, reached() + 1, true);
     println!("{}: {summary:?}", fixture.store);
     let is_sharded = matches!(fixture.store, "memcached" | "redis_cluster");
     Combined::open(&fixture.dir).check_invariants(fixture, &table, is_sharded);

@@ -104,7 +104,9 @@ fn outage(fixture: &Fixture, servers: &Servers, down: &str, up: &str, loses_reco
         return;
     }
     assert_eq!(tables[1].begin("kept").response().data(), b"kept");
-    let summary = caller::check_invariants(fixture, caller(0), &path, next.into_inner());
+    let has_crashed = down == "kill";
+    let summary =
+        caller::check_invariants(fixture, caller(0), &path, next.into_inner(), has_crashed);
     println!("{}, {down}: {summary:?}, {} failures", fixture.store, counters.failures.into_inner());
 }
 
