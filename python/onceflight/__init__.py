@@ -47,7 +47,7 @@ from .sessions import SessionResponse, Sessions, SessionStats
 from .statements import sql
 from .table import Stats, Table
 
-__version__ = "0.1.2"
+__version__ = "0.1.3"
 library_version: str = _lib.version_string().decode()
 
 __all__ = [
