@@ -73,8 +73,9 @@ launch_server() {
         [[ $name == redis ]] || cluster=(--cluster-enabled yes --cluster-node-timeout 5000)
         # With `appendfsync no`, Redis writes each command before it responds, so the command survives a kill. With
         # `everysec`, the write may be postponed during a sync. `always` is only needed to survive a power failure.
+        # The allocator's background thread would use a whole core while a test has set the server's clock back.
         launch redis-server --port "$port" --bind 127.0.0.1 --dir "$data" --save '' --appendonly yes --appendfsync no \
-            "${cluster[@]}"
+            --jemalloc-bg-thread no "${cluster[@]}"
         ;;
     # The memory limit fits a million records, even if they are spread unevenly over the two servers.
     memcached*) launch memcached -l 127.0.0.1 -p "$port" -m 1024 ;;

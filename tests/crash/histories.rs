@@ -24,9 +24,11 @@ use crate::caller::{self, Caller, Counters};
 use crate::faulty_store::Point;
 use crate::harness::{Fixture, Random, env_number, eventually, on_every_store, seed};
 use crate::kills::Task;
-use crate::ledger::{self, Ledger};
+use crate::ledger::Ledger;
 use crate::wall_clock::WallClock;
 use crate::worker::{self, CrashPlan, Worker};
+
+const MIN_TIME_BETWEEN_FAULTS: Duration = Duration::from_millis(100);
 
 on_every_store!(invariants_hold_under_random_faults);
 
@@ -38,9 +40,8 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
     }
     let mut random = Random(seed());
     let mut deployment = Deployment::start(fixture);
-    let reached = || ledger::read(&path).into_keys().max().unwrap_or(0);
     let mut workers = [0, 1, 2].map(|number| deployment.worker(number, random.next(), 0));
-    let mut last = 0;
+    let (mut last, mut offset) = (0, 0);
     for _ in 0..env_number("ONCEFLIGHT_FAULTS", 20) {
         let number = *random.of(&[0, 1, 2]);
         // The fault lasts for a random time, from a fraction of a lease to several leases.
@@ -63,8 +64,8 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
             _ => random.of(&deployment.clocks).set(random.within(0..60).cast_signed() - 30),
         }
         last = eventually("progress after a fault", || {
-            thread::sleep(Duration::from_millis(100)); // Reading the ledger is slow.
-            Some(reached()).filter(|key| *key > last)
+            thread::sleep(MIN_TIME_BETWEEN_FAULTS);
+            ledger.highest_key_from(&mut offset).filter(|key| *key > last)
         });
     }
     let invalidations = Invalidations::open(&fixture.dir);
@@ -83,7 +84,7 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
         random,
         counters: &counters,
     };
-    let summary = caller::check_invariants(fixture, caller, &path, reached() + 1, true);
+    let summary = caller::check_invariants(fixture, caller, &path, last + 1, true);
     println!("{}: {summary:?}", fixture.store);
     let is_sharded = matches!(fixture.store, "memcached" | "redis_cluster");
     Combined::open(&fixture.dir).check_invariants(fixture, &table, is_sharded);

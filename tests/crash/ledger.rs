@@ -41,6 +41,16 @@ impl Ledger {
     pub fn record(&self, entry: &Entry) {
         self.0.append(entry);
     }
+
+    /// Returns the highest key that has had an effect from `offset` on, and advances `offset`.
+    #[allow(dead_code, reason = "only the histories poll the ledger, and some builds lack them")]
+    pub fn highest_key_from(&self, offset: &mut u64) -> Option<u64> {
+        let key_of = |entry| match entry {
+            Entry::Effect { key, .. } => Some(key),
+            _ => None,
+        };
+        self.0.events_from(offset).into_iter().filter_map(key_of).max()
+    }
 }
 
 /// A lead that performed its effect.

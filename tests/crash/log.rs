@@ -4,8 +4,8 @@
 //! event, and a SIGKILL can leave that part in the file for good. Each event *begins* with a line
 //! break, so that a truncated event never damages the next one.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::Write;
+use std::fs::{File, OpenOptions};
+use std::io::{Read, Seek, SeekFrom, Write};
 use std::marker::PhantomData;
 use std::path::PathBuf;
 
@@ -38,7 +38,17 @@ impl<E: Serialize + DeserializeOwned> Log<E> {
 
     /// Returns all events that were written completely.
     pub fn events(&self) -> Vec<E> {
-        let text = fs::read_to_string(&self.path).unwrap();
+        self.events_from(&mut 0)
+    }
+
+    /// Returns the complete events from `offset` on, and moves `offset` to the start of the last
+    /// event. The next call reads that event again, because it may have been incomplete.
+    pub fn events_from(&self, offset: &mut u64) -> Vec<E> {
+        let mut file = File::open(&self.path).unwrap();
+        file.seek(SeekFrom::Start(*offset)).unwrap();
+        let mut text = String::new();
+        file.read_to_string(&mut text).unwrap();
+        *offset += text.rfind('\n').unwrap_or(0) as u64;
         let parse = |line| match serde_json::from_str(line) {
             Ok(event) => Some(event),
             Err(error) if error.is_eof() => None,
