@@ -84,7 +84,7 @@ def charge_once(request: Request, order: Order, card: str) -> bank.Charge:
         # The bank has finished with this key, possibly just after the first look-up.
         if charge := bank.find(reference):
             return charge
-        raise bank.Declined("You have not been charged. Please try again.") from error
+        raise bank.Declined("We could not confirm your payment. Please try again.") from error
 
 
 @app.post("/orders/{order}/pay")

@@ -70,7 +70,7 @@ def charge_once(order: Order, card: str) -> bank.Charge:
         # The bank has finished with this key, possibly just after the first look-up.
         if charge := bank.find(reference):
             return charge
-        raise bank.Declined("You have not been charged. Please try again.") from error
+        raise bank.Declined("We could not confirm your payment. Please try again.") from error
 
 
 @app.post("/orders/<int:order>/pay")

@@ -582,7 +582,7 @@ class Shop(Orders, TestCase):
 
     def test_another_card_after_a_lost_decline_gets_a_new_provider_key(self):
         self.pay_and_lose_response("0000")
-        self.assertContains(self.pay("5555"), "You have not been charged")
+        self.assertContains(self.pay("5555"), "We could not confirm your payment")
         self.assertEqual((self.pay("5555").url, len(self.charges)), (self.page, 1))
 
     def test_a_lost_charge_does_not_pay_for_a_larger_order(self):

@@ -34,7 +34,7 @@ CONCURRENCY = 8
 DECLINED, GOOD = "0000", "4242"
 MAX_FINAL_RESPONSES = 10
 """An order counts as stuck if it is still unpaid after this many final responses."""
-NOT_CHARGED = re.compile("has declined|have not been charged")
+NOT_CHARGED = re.compile("has declined|could not confirm")
 
 
 class Client:
