@@ -80,3 +80,5 @@ mutate lost-guard-repeats-at-most-once-work \
     's/may_repeat_work = !request\.at_most_once/may_repeat_work = true/'
 mutate replacement-discards-a-later-response idempotency::replace::tests::stale_replacement_spares_a_response_from_after_the_forget \
     src/idempotency/replace.rs 's/record\.epoch == epoch/record.epoch >= epoch/'
+mutate overtaken-replacement-discards-the-response idempotency::replace::tests::overtaken_replacement_keeps_the_old_response \
+    src/idempotency/replace.rs 's/&& !self\.is_guard_in_progress\(&key\)//'
