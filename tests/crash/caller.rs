@@ -21,7 +21,7 @@ use onceflight::store::{RecordState, Response};
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 
 use crate::faulty_store::Point;
-use crate::harness::{Fixture, MAX_WAIT, Random, response};
+use crate::harness::{MAX_WAIT, Random, response};
 use crate::ledger::{self, Completion, Entry, History, Ledger, Receipt};
 use crate::worker::CrashPlan;
 
@@ -86,7 +86,9 @@ impl Caller<'_> {
         let lead = match assert_timely(limit, || request.begin())? {
             Begin::Lead(lead) => lead,
             Begin::Shared(response) | Begin::Replayed(response) => {
-                self.ledger.record(&Entry::Received { key, value: value_of(&response), pid });
+                let receipt =
+                    Receipt { value: value_of(&response), pid, could_wait: !timeout.is_zero() };
+                self.ledger.record(&Entry::Received { key, receipt });
                 return Ok(());
             }
             Begin::Bypass => return Err(ErrorKind::Timeout.into()),
@@ -135,22 +137,21 @@ pub fn assert_timely<T>(time: Duration, call: impl FnOnce() -> T) -> T {
 }
 
 /// Completes all keys below `end` and any later ones that were started, then checks the invariants.
-/// `has_crashed` says whether the server may have been killed.
+/// `may_be_undone` says whether the test's faults can lose a result that a caller has received before
+/// it was recorded.
 pub fn check_invariants(
-    fixture: &Fixture,
     mut caller: Caller<'_>,
     ledger: &Path,
     end: u64,
-    has_crashed: bool,
+    may_be_undone: &dyn Fn(&Receipt) -> bool,
 ) -> Summary {
     let begun = ledger::read(ledger).keys().next_back().map_or(0, |last| last + 1);
     for key in 0..end.max(begun) {
         while !caller.request_key(key, MAX_WAIT) {}
     }
     let keys = ledger::read(ledger);
-    let allows_unrecorded = has_crashed && fixture.shows_unlogged_writes();
     for (key, history) in &keys {
-        check_key(caller.table, *key, history, allows_unrecorded);
+        check_key(caller.table, *key, history, may_be_undone);
     }
     let count_keys = |predicate: fn(&History) -> bool| {
         keys.values().filter(|history| predicate(history)).count()
@@ -172,11 +173,16 @@ pub struct Summary {
     pub doubled: usize,
 }
 
-fn check_key(table: &IdempotencyTable, key: u64, history: &History, allows_unrecorded: bool) {
+fn check_key(
+    table: &IdempotencyTable,
+    key: u64,
+    history: &History,
+    may_be_undone: &dyn Fn(&Receipt) -> bool,
+) {
     let record = table.look_up(name(key)).expect("the store").expect("a record");
     assert_eq!(record.state, RecordState::Completed, "key {key}");
     let value = value_of(&record.response.expect("completed"));
-    if let Err(violation) = check_results(history, value, allows_unrecorded) {
+    if let Err(violation) = check_results(history, value, may_be_undone) {
         panic!("key {key} is {value}, but {violation}: {history:?}");
     }
     for pair in history.effects.windows(2) {
@@ -200,18 +206,22 @@ fn check_key(table: &IdempotencyTable, key: u64, history: &History, allows_unrec
 
 /// Checks that the leaders and followers of a key agree with the `stored` value. The error says
 /// whether the other value had been recorded.
-fn check_results(history: &History, stored: u64, allows_unrecorded: bool) -> Result<(), String> {
+fn check_results(
+    history: &History,
+    stored: u64,
+    may_be_undone: &dyn Fn(&Receipt) -> bool,
+) -> Result<(), String> {
     for effect in history.effects.iter().filter(|effect| effect.value != stored) {
         if effect.completion == Some(Completion::Recorded) {
             return Err(format!("{} was recorded, so the store has lost a write", effect.value));
         }
     }
-    for Receipt { value, pid } in history.receipts.iter().filter(|receipt| receipt.value != stored)
-    {
+    for receipt in history.receipts.iter().filter(|receipt| receipt.value != stored) {
+        let Receipt { value, pid, .. } = receipt;
         let Some(source) = history.effects.iter().find(|effect| effect.value == *value) else {
             return Err(format!("process {pid} received {value}, which no leader has computed"));
         };
-        if !allows_unrecorded {
+        if !may_be_undone(receipt) {
             let leader = source.pid;
             return Err(format!(
                 "process {pid} received {value}, which process {leader} never recorded"
@@ -238,9 +248,9 @@ fn report_tells_a_lost_write_from_an_unrecorded_result() {
     let check = |completion, allows_unrecorded| {
         let effect =
             ledger::Effect { fence: 1, attempt: 1, value: 7, checkpoint: None, pid: 1, completion };
-        let receipts = vec![Receipt { value: 7, pid: 2 }];
+        let receipts = vec![Receipt { value: 7, pid: 2, could_wait: true }];
         let history = History { effects: vec![effect], checkpoints: Vec::new(), receipts };
-        check_results(&history, 8, allows_unrecorded)
+        check_results(&history, 8, &|_| allows_unrecorded)
     };
     assert!(check(Some(Completion::Recorded), true).unwrap_err().contains("lost a write"));
     for completion in [None, Some(Completion::Unrecorded), Some(Completion::Overtaken)] {

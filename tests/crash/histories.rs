@@ -24,7 +24,7 @@ use crate::caller::{self, Caller, Counters};
 use crate::faulty_store::Point;
 use crate::harness::{Fixture, Random, env_number, eventually, on_every_store, seed};
 use crate::kills::Task;
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, Receipt};
 use crate::wall_clock::WallClock;
 use crate::worker::{self, CrashPlan, Worker};
 
@@ -84,11 +84,18 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
         random,
         counters: &counters,
     };
-    let summary = caller::check_invariants(fixture, caller, &path, last + 1, true);
+    let may_be_undone = |receipt: &Receipt| may_receive_unrecorded(fixture, receipt.could_wait);
+    let summary = caller::check_invariants(caller, &path, last + 1, &may_be_undone);
     println!("{}: {summary:?}", fixture.store);
     let is_sharded = matches!(fixture.store, "memcached" | "redis_cluster");
     Combined::open(&fixture.dir).check_invariants(fixture, &table, is_sharded);
     invalidations.check_invariants(&table, is_sharded);
+}
+
+/// Returns whether a caller can receive a result that a crash or a failover then undoes. On Redis, a
+/// caller that cannot wait may only read the record, and a read does not wait for the replica.
+fn may_receive_unrecorded(fixture: &Fixture, could_wait: bool) -> bool {
+    fixture.shows_unlogged_writes() || fixture.store == "redis" && !could_wait
 }
 
 /// The worker's main loop.

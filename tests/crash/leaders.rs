@@ -38,7 +38,7 @@ fn killed_leaders_are_taken_over(fixture: &Fixture) {
         random,
         counters: &counters,
     };
-    let summary = caller::check_invariants(fixture, caller, &path, last + 1, false);
+    let summary = caller::check_invariants(caller, &path, last + 1, &|_| false);
     println!("{}: {kills} kills, {summary:?}", fixture.store);
     let is_covered = summary.taken_over > 0 && summary.doubled > 0;
     assert!(is_covered, "no kill caused a takeover and a repeated effect: {summary:?}");

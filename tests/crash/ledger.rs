@@ -17,7 +17,7 @@ pub enum Entry {
     /// The leader's call of `complete` returned.
     Completed { key: u64, value: u64, completion: Completion },
     /// The worker received a response without leading.
-    Received { key: u64, value: u64, pid: u32 },
+    Received { key: u64, receipt: Receipt },
 }
 
 /// What a leader learned from its call of `complete`.
@@ -66,10 +66,12 @@ pub struct Effect {
 }
 
 /// A response that a caller received without leading.
-#[derive(Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Receipt {
     pub value: u64,
     pub pid: u32,
+    /// Whether the caller's timeout was above zero.
+    pub could_wait: bool,
 }
 
 /// All recorded events of one key.
@@ -99,9 +101,7 @@ pub fn read(path: &Path) -> BTreeMap<u64, History> {
                 let effect = effects.iter_mut().find(|effect| effect.value == value);
                 effect.expect("an effect before its completion").completion = Some(completion);
             }
-            Entry::Received { key, value, pid } => {
-                keys.entry(key).or_default().receipts.push(Receipt { value, pid });
-            }
+            Entry::Received { key, receipt } => keys.entry(key).or_default().receipts.push(receipt),
         }
     }
     for history in keys.values_mut() {

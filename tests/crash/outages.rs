@@ -104,9 +104,8 @@ fn outage(fixture: &Fixture, servers: &Servers, down: &str, up: &str, loses_reco
         return;
     }
     assert_eq!(tables[1].begin("kept").response().data(), b"kept");
-    let has_crashed = down == "kill";
-    let summary =
-        caller::check_invariants(fixture, caller(0), &path, next.into_inner(), has_crashed);
+    let may_be_undone = down == "kill" && fixture.shows_unlogged_writes();
+    let summary = caller::check_invariants(caller(0), &path, next.into_inner(), &|_| may_be_undone);
     println!("{}, {down}: {summary:?}, {} failures", fixture.store, counters.failures.into_inner());
 }
 

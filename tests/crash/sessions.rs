@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::harness::{Fixture, Random, on_sqlite, seed};
 use crate::kills::{Task, kill_many};
-use crate::ledger::{self, Entry, Ledger};
+use crate::ledger::{self, Entry, Ledger, Receipt};
 use crate::worker;
 
 on_sqlite!(requests_execute_once_under_kills);
@@ -114,7 +114,8 @@ fn work(fixture: &Fixture, task: &Task<Point>) {
                 crash_plan.pass(Point::AfterCommit);
                 let text = String::from_utf8(response.data().to_vec()).expect("a number");
                 let value = text.parse().expect("a number");
-                ledger.record(&Entry::Received { key: seq, value, pid: std::process::id() });
+                let receipt = Receipt { value, pid: std::process::id(), could_wait: true };
+                ledger.record(&Entry::Received { key: seq, receipt });
                 true
             }
             // Other workers have already acknowledged this request.

@@ -17,6 +17,7 @@ use std::time::Duration;
 use onceflight::{ErrorKind, IdempotencyTable, Response, Role};
 use serde::{Deserialize, Serialize};
 
+use super::may_receive_unrecorded;
 use crate::harness::{Fixture, Random, eventually, response};
 use crate::log::Log;
 
@@ -44,6 +45,8 @@ struct Event {
     began_at: u64,
     ended_at: u64,
     has_led: bool,
+    /// Whether the caller's timeout was above zero.
+    could_wait: bool,
     value: Value,
 }
 
@@ -96,7 +99,8 @@ impl Combined {
                 Ok(it) => {
                     let (value, has_led) = (value_of(&it.value), it.role == Role::Led);
                     assert_eq!(value.key, *key);
-                    self.log.append(&Event { began_at, ended_at: self.log.now(), has_led, value });
+                    let (ended_at, could_wait) = (self.log.now(), !timeout.is_zero());
+                    self.log.append(&Event { began_at, ended_at, has_led, could_wait, value });
                 }
                 Err(error) => {
                     assert!(
@@ -117,8 +121,9 @@ impl Combined {
         let (mut permanent_keys, mut stale_replays) = (0, 0);
         for (key, events) in &by_key {
             if let Key::Permanent(_) = key {
-                let may_be_undone =
-                    |event: &Event| fixture.shows_unlogged_writes() && !event.has_led;
+                let may_be_undone = |event: &Event| {
+                    !event.has_led && may_receive_unrecorded(fixture, event.could_wait)
+                };
                 if events.iter().all(may_be_undone) {
                     continue;
                 }
