@@ -235,7 +235,7 @@ mutate late-after-a-lock-mysql store mysql_transaction::claim_unblocked_after_it
     src/store/mysql/sql/may_lead.sql 's/sysdate\(6\)/now(6)/'
 
 mutate forget-unlogged store mysql_server::repeated_invalidation_survives_a_crash src/store/mysql/invalidate.rs \
-    's/let id = RecordId\(record/if true { return Ok(()); } $&/'
+    's/let id = RecordId\(self/if true { return Ok(()); } $&/'
 
 rule forgotten-on-its-way forgets::%::response_of_forgotten_lead_is_not_cached
 at sqlite statements.rs 's/iif\(watched > 1/iif(watched > 9/g'

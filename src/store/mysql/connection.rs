@@ -295,7 +295,7 @@ impl MysqlConnection {
         })?)
     }
 
-    /// Runs infrequent SQL without preparing it. `text` may contain several statements.
+    /// Runs SQL without preparing it. `text` may contain several statements.
     pub fn query(
         &mut self,
         text: &str,

@@ -10,13 +10,16 @@ use std::time::Instant;
 use mysql::Row;
 
 use super::MysqlStore;
+use super::connection::MysqlConnection;
 use super::statements::fill;
 use crate::error::Error;
+use crate::store::pool::ConnectionFailure::{self, Rejected};
+use crate::store::sql::retry::RetryPolicy;
 use crate::store::sql::rows::{self, Cells};
-use crate::store::sql::{SqlParam, SqlRun};
+use crate::store::sql::{SqlParam, SqlParams};
 use crate::store::{MysqlStatement, RecordId, RecordKey, RecordState, Store};
 
-/// Selects the columns of `Look`, but also of a tombstone.
+/// Selects the same columns as `Look`, but also finds a tombstone.
 const LOOK: &str = "SELECT token, epoch, state, attempt, expires_at > {now}
     FROM onceflight_records WHERE id = x'{id}'";
 const EPOCH_COLUMN: usize = 1;
@@ -37,17 +40,51 @@ pub(super) fn forget(
     key: &RecordKey,
     deadline: Instant,
 ) -> Result<bool, Error> {
-    let (mut run, id) = (store.until(deadline), key.id());
     let mut first_epoch = None;
-    while let Some(row) = look(store, id, deadline)? {
-        let cells = Cells { row: &row, id };
-        let state = cells.optional_number(STATE_COLUMN)?;
-        let epoch = cells.optional_number(EPOCH_COLUMN)?;
-        if state == Some(TOMBSTONE) || *first_epoch.get_or_insert(epoch) != epoch {
-            flush_log(store, id, deadline)?;
-            break;
+    loop {
+        let outcome = store.pool.with(deadline, |connection| {
+            Attempt { store, connection, id: key.id(), deadline }.forget(key, &mut first_epoch)
+        })?;
+        if let Some(was_live) = outcome {
+            return Ok(was_live);
         }
-        let found = rows::owner(&row, id)?;
+        store.read(key, deadline)?; // Fails if the record belongs to another key.
+    }
+}
+
+/// Deletes a record in any state. Its owner is not decoded, because the record may be corrupt.
+pub(super) fn evict(store: &MysqlStore, id: RecordId, deadline: Instant) -> Result<bool, Error> {
+    store.pool.with(deadline, |connection| Attempt { store, connection, id, deadline }.evict())
+}
+
+/// One attempt to invalidate a record. All its statements use the same connection, so that it
+/// starts again if a restart of the server may have undone what it has read.
+struct Attempt<'a> {
+    store: &'a MysqlStore,
+    connection: &'a mut MysqlConnection,
+    id: RecordId,
+    deadline: Instant,
+}
+
+impl Attempt<'_> {
+    /// Returns whether a live result was deleted, or `None` if the statement matched no row.
+    fn forget(
+        &mut self,
+        key: &RecordKey,
+        first_epoch: &mut Option<i64>,
+    ) -> Result<Option<bool>, ConnectionFailure> {
+        let id = self.id;
+        let Some(row) = self.look()? else {
+            return Ok(Some(false));
+        };
+        let cells = Cells { row: &row, id };
+        let state = cells.optional_number(STATE_COLUMN).map_err(Rejected)?;
+        let epoch = cells.number(EPOCH_COLUMN).map_err(Rejected)?;
+        if state == Some(TOMBSTONE) || *first_epoch.get_or_insert(epoch) != epoch {
+            self.flush_log()?;
+            return Ok(Some(false));
+        }
+        let found = rows::owner(&row, id).map_err(Rejected)?;
         let params = [
             ("id", (&id.0).into()),
             ("scope", key.scope().into()),
@@ -55,49 +92,56 @@ pub(super) fn forget(
             ("epoch", found.held.epoch.into()),
             ("state", state.into()),
         ];
-        if run.count(MysqlStatement::Forget, &params)? == 0 {
-            store.read(key, deadline)?; // Fails if the record belongs to another key.
-            continue;
+        if !self.update(MysqlStatement::Forget, &params)? {
+            return Ok(None);
         }
         if found.state != RecordState::InProgress {
-            return cells.flag(IS_LIVE_COLUMN);
+            return cells.flag(IS_LIVE_COLUMN).map(Some).map_err(Rejected);
         }
-        // The statement has changed nothing if the lead was already forgotten.
-        flush_log(store, id, deadline)?;
-        break;
+        // The statement matches a lead that was already forgotten, but does not change it.
+        self.flush_log()?;
+        Ok(Some(false))
     }
-    Ok(false)
-}
 
-/// Deletes a record in any state. Its owner is not decoded, because the record may be corrupt.
-pub(super) fn evict(store: &MysqlStore, id: RecordId, deadline: Instant) -> Result<bool, Error> {
-    let mut run = store.until(deadline);
-    while let Some(row) = look(store, id, deadline)? {
-        let cells = Cells { row: &row, id };
-        if cells.optional_number(STATE_COLUMN)? == Some(TOMBSTONE) {
-            flush_log(store, id, deadline)?;
-            break;
+    fn evict(&mut self) -> Result<bool, ConnectionFailure> {
+        let id = self.id;
+        while let Some(row) = self.look()? {
+            let cells = Cells { row: &row, id };
+            if cells.optional_number(STATE_COLUMN).map_err(Rejected)? == Some(TOMBSTONE) {
+                self.flush_log()?;
+                break;
+            }
+            // If a new lead has changed the epoch in the meantime, the loop retries with that epoch.
+            let epoch = SqlParam::Int(cells.number(EPOCH_COLUMN).map_err(Rejected)?);
+            if self.update(MysqlStatement::Evict, &[("id", (&id.0).into()), ("epoch", epoch)])? {
+                return Ok(true);
+            }
         }
-        // If a new lead has changed the epoch in the meantime, the loop retries with that epoch.
-        let epoch = SqlParam::Int(cells.number(EPOCH_COLUMN)?);
-        if run.count(MysqlStatement::Evict, &[("id", (&id.0).into()), ("epoch", epoch)])? > 0 {
-            return Ok(true);
-        }
+        Ok(false)
     }
-    Ok(false)
-}
 
-fn look(store: &MysqlStore, id: RecordId, deadline: Instant) -> Result<Option<Row>, Error> {
-    let text = fill(&LOOK.replace("{id}", &id.to_string()));
-    let reply = store.pool.with(deadline, |connection| connection.query(&text, deadline))?;
-    Ok(reply.results.into_iter().flatten().next())
-}
+    fn look(&mut self) -> Result<Option<Row>, ConnectionFailure> {
+        let text = fill(&LOOK.replace("{id}", &self.id.to_string()));
+        let reply = self.connection.query(&text, self.deadline)?;
+        Ok(reply.results.into_iter().flatten().next())
+    }
 
-/// Makes all visible commits durable. The write avoids the record's own row, because an
-/// application's transaction may have locked it. Its ID is derived from the record's, so that
-/// repeated calls add only one row.
-fn flush_log(store: &MysqlStore, record: RecordId, deadline: Instant) -> Result<(), Error> {
-    let id = RecordId(record.0.map(|byte| !byte));
-    let text = fill(&WRITE_TOMBSTONE.replace("{id}", &id.to_string()));
-    store.pool.with(deadline, |connection| connection.query(&text, deadline)).map(drop)
+    /// Runs a statement, and returns whether it matched a row.
+    fn update(
+        &mut self,
+        statement: MysqlStatement,
+        params: &SqlParams<'_>,
+    ) -> Result<bool, ConnectionFailure> {
+        let policy = RetryPolicy::until(self.deadline);
+        Ok(self.connection.reply(&self.store.texts, statement, params, policy)?.changed > 0)
+    }
+
+    /// Makes all visible commits durable. The write avoids the record's own row, because an
+    /// application's transaction may have locked it. Its ID is derived from the record's, so that
+    /// repeated calls add only one row.
+    fn flush_log(&mut self) -> Result<(), ConnectionFailure> {
+        let id = RecordId(self.id.0.map(|byte| !byte));
+        let text = fill(&WRITE_TOMBSTONE.replace("{id}", &id.to_string()));
+        self.connection.query(&text, self.deadline).map(drop)
+    }
 }
