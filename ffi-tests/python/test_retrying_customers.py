@@ -34,7 +34,7 @@ CONCURRENCY = 8
 DECLINED, GOOD = "0000", "4242"
 MAX_FINAL_RESPONSES = 10
 """An order counts as stuck if it is still unpaid after this many final responses."""
-NOT_CHARGED = re.compile("has declined|could not confirm")
+ASKS_TO_PAY_AGAIN = re.compile("has declined|could not confirm")
 
 
 class Client:
@@ -99,7 +99,7 @@ class Shop(ProcessCase):
                 if "R-" in page:
                     break
                 # A customer who gave up here would have a charge without an order.
-                if NOT_CHARGED.search(page) and charged()[order]:
+                if ASKS_TO_PAY_AGAIN.search(page) and charged()[order]:
                     self.misinformed.append(order)
             return page
 
