@@ -211,8 +211,8 @@ where
     }
 }
 
-/// Polls the general path in a function of its own. A public method's future then stays small
-/// enough to be inlined into its caller, so that a hit's result does not pass through memory.
+/// Polls the general path in a function of its own. A public method's `poll` is then short enough
+/// to be inlined into its caller, so that a hit's result does not pass through memory.
 #[inline(never)]
 fn poll_outlined<F: Future>(future: Pin<&mut F>, cx: &mut Context<'_>) -> Poll<F::Output> {
     future.poll(cx)
