@@ -7,6 +7,7 @@
 //! |-|-|
 //! | Leaders, followers and the store agree on one value | No acknowledged response is lost |
 //! | On MySQL, a follower may have another value if its leader got no acknowledgement | A crash can undo a commit that was visible but not yet logged |
+//! | On Redis, so may a caller with a timeout of 0 | A failover can undo a write that no replica has acknowledged |
 //! | Each effect has a higher fence and attempt than the last | Every successor knows of earlier attempts |
 //! | No effect has a higher fence than the completed one | A completed key is never led again |
 //! | Each effect saw at least the last acknowledged checkpoint | A checkpoint outlives its leader |

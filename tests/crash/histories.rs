@@ -42,6 +42,7 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
     let mut deployment = Deployment::start(fixture);
     let mut workers = [0, 1, 2].map(|number| deployment.worker(number, random.next(), 0));
     let (mut last, mut offset) = (0, 0);
+    let mut has_lost_server = false;
     for _ in 0..env_number("ONCEFLIGHT_FAULTS", 20) {
         let number = *random.of(&[0, 1, 2]);
         // The fault lasts for a random time, from a fraction of a lease to several leases.
@@ -60,7 +61,10 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
             }
             2 => deployment.partition(number, time),
             3 => deployment.freeze(time),
-            4 => deployment.lose_server(),
+            4 => {
+                deployment.lose_server();
+                has_lost_server = true;
+            }
             _ => random.of(&deployment.clocks).set(random.within(0..60).cast_signed() - 30),
         }
         last = eventually("progress after a fault", || {
@@ -84,7 +88,8 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
         random,
         counters: &counters,
     };
-    let may_be_undone = |receipt: &Receipt| may_receive_unrecorded(fixture, receipt.could_wait);
+    let may_be_undone =
+        |receipt: &Receipt| has_lost_server && may_receive_unrecorded(fixture, receipt.could_wait);
     let summary = caller::check_invariants(caller, &path, last + 1, &may_be_undone);
     println!("{}: {summary:?}", fixture.store);
     let is_sharded = matches!(fixture.store, "memcached" | "redis_cluster");
@@ -93,7 +98,7 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
 }
 
 /// Returns whether a caller can receive a result that a crash or a failover then undoes. On Redis, a
-/// caller that cannot wait may only read the record, and a read does not wait for the replica.
+/// caller that cannot wait sometimes only reads the record, which does not involve the replica.
 fn may_receive_unrecorded(fixture: &Fixture, could_wait: bool) -> bool {
     fixture.shows_unlogged_writes() || fixture.store == "redis" && !could_wait
 }

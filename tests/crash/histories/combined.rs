@@ -4,6 +4,7 @@
 //!
 //! - A key that is cached permanently has one value, whether a batch or a single call returns it.
 //!   On MySQL, a follower may have read an earlier value whose commit a crash has undone.
+//!   On Redis, a caller that cannot wait may have read one that a failover has undone.
 //! - A key that is always stale never goes back in time: once a leader's value is stored, no later
 //!   call gets a value that was computed before that leader began. Sharded stores are exempt,
 //!   because a leader completes even if the server of the stale copy is down.

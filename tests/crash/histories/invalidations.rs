@@ -196,7 +196,10 @@ fn check_history(events: &[Event], ignores_renewals: bool) {
                 let missed = invalidations.iter().find(|invalidation| {
                     value.began_at < invalidation.began_at && invalidation.ended_at < event.began_at
                 });
-                assert!(missed.is_none(), "{event:?} has outlived {missed:?}");
+                if let Some(missed) = missed {
+                    let overlapping = describe_calls(events, value.began_at, event.ended_at);
+                    panic!("{event:?} has outlived {missed:?}. The calls were:\n{overlapping}");
+                }
             }
             CallResult::SharedError(error) => {
                 assert_eq!((error.key, error.process), (event.key, event.process));
@@ -205,6 +208,12 @@ fn check_history(events: &[Event], ignores_renewals: bool) {
             _ => {}
         }
     }
+}
+
+/// Lists the calls that were running at any time from `start` to `end`, one per line.
+fn describe_calls(events: &[Event], start: u64, end: u64) -> String {
+    let overlapping = events.iter().filter(|it| start <= it.ended_at && it.began_at <= end);
+    overlapping.map(|event| format!("{event:?}")).collect::<Vec<_>>().join("\n")
 }
 
 /// Returns `None` after an error that a fault explains.
