@@ -1,4 +1,8 @@
 //! The grace period: how long an expired record remains readable for its followers.
+//!
+//! A lead that was forgotten completes with a response that only its followers may read. In the SQL
+//! stores, that response expires one second *before* its completion. A statement reads the clock
+//! before it reads the record, so it could otherwise find the response unexpired.
 
 use std::time::Duration;
 

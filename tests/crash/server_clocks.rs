@@ -16,8 +16,16 @@ use test_support::servers::Servers;
 use crate::harness::{BeginExt, Fixture, on_every_store, response};
 use crate::wall_clock::WallClock;
 
-on_every_store!(@postgres, "postgres": backward_jump_expires_nothing forward_jump_expires_leases_and_fences_increase);
-on_every_store!(@mysql, "mysql": backward_jump_expires_nothing forward_jump_expires_leases_and_fences_increase);
+on_every_store!(@postgres, "postgres":
+    backward_jump_expires_nothing
+    forward_jump_expires_leases_and_fences_increase
+    forgotten_response_is_not_replayed_at_an_earlier_time
+);
+on_every_store!(@mysql, "mysql":
+    backward_jump_expires_nothing
+    forward_jump_expires_leases_and_fences_increase
+    forgotten_response_is_not_replayed_at_an_earlier_time
+);
 on_every_store!(@redis, "redis": backward_jump_expires_nothing forward_jump_expires_leases_and_fences_increase);
 on_every_store!(@memcached, "memcached": jumps_have_no_effect);
 
@@ -80,6 +88,19 @@ fn backward_jump_expires_nothing(fixture: &Fixture) {
     lead.complete(response("led")).expect("no takeover happened");
     assert_eq!(other.begin("led").response().data(), b"led");
     assert_eq!(table.begin("gone").response().data(), b"again");
+}
+
+/// The jump stands for a reader that has read the clock just before the completion.
+fn forgotten_response_is_not_replayed_at_an_earlier_time(fixture: &Fixture) {
+    let clock = Clocks::start(fixture.store);
+    let [table, other] = tables(fixture, &clock);
+    let lead = table.begin("k").lead();
+    other.forget("k").unwrap();
+    lead.complete(response("outdated")).unwrap();
+
+    clock.set(-1);
+    assert!(other.look_up("k").unwrap().is_none());
+    other.begin("k").lead().cancel().unwrap();
 }
 
 fn forward_jump_expires_leases_and_fences_increase(fixture: &Fixture) {

@@ -17,7 +17,8 @@ on_sqlite!(
     responses_expire_during_suspension,
     lease_is_renewed_promptly_after_resume,
     suspended_leader_keeps_its_lead,
-    leader_without_heartbeats_is_replaced
+    leader_without_heartbeats_is_replaced,
+    forgotten_response_is_not_replayed_at_an_earlier_time
 );
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -25,13 +26,19 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// The time that a table gives a leader to send a heartbeat after a suspension.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 
-/// Starts a worker, and simulates a two-hour suspension once it is ready.
-fn start_and_suspend(fixture: &Fixture) -> (Worker, WallClock) {
-    let clock = WallClock::new();
+/// Starts a worker that uses `clock`, and waits until it is ready.
+fn start_worker(fixture: &Fixture, clock: &WallClock) -> Worker {
     let mut program = Command::new(env::current_exe().expect("this program"));
     program.env("LD_PRELOAD", clock.library());
     let mut worker = Worker::start_with(program, fixture, ());
     worker.receive::<()>();
+    worker
+}
+
+/// Starts a worker, and simulates a two-hour suspension once it is ready.
+fn start_and_suspend(fixture: &Fixture) -> (Worker, WallClock) {
+    let clock = WallClock::new();
+    let mut worker = start_worker(fixture, &clock);
     clock.sleep(2 * 3600);
     worker.send("awake");
     (worker, clock)
@@ -117,4 +124,23 @@ fn leader_without_heartbeats_is_replaced(fixture: &Fixture) {
     worker::send_report(());
     worker::wait_for_message();
     assert_eq!(other.begin_timeout("k", Duration::ZERO).lead().attempt(), 2);
+}
+
+/// The worker's clocks are a second ahead, so this process stands for a reader that has read the
+/// clock just before the completion.
+fn forgotten_response_is_not_replayed_at_an_earlier_time(fixture: &Fixture) {
+    let table = fixture.table(|table| table.lease(HOUR).ttl(HOUR));
+    if worker::task::<()>().is_some() {
+        let lead = table.begin("k").lead();
+        worker::send_report(());
+        worker::wait_for_message();
+        return lead.complete(response("outdated")).map(drop).unwrap();
+    }
+    let clock = WallClock::new();
+    let mut worker = start_worker(fixture, &clock);
+    table.forget("k").unwrap();
+    clock.sleep(1);
+    worker.send("complete");
+    worker.expect_success();
+    table.begin("k").lead().cancel().unwrap();
 }

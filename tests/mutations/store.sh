@@ -244,6 +244,11 @@ at postgres sql/complete.sql 's/WHEN status < 0/WHEN false/'
 at redis lua/complete.lua 's/if status < 0/if false/'
 at memcached mod.rs 's/let ttl = if item\.is_forgotten\(\)/let ttl = if false/'
 
+earlier=forgotten_response_is_not_replayed_at_an_earlier_time
+mutate forgotten-until-now-sqlite crash suspend::sqlite::$earlier $sqlite/statements.rs \
+    's/:now - 1000000000/:now/; s/:wall - 1000/:wall/'
+mutate forgotten-until-now-postgres crash server_clocks::postgres::$earlier $postgres/sql/complete.sql 's/-1000000/0/'
+mutate forgotten-until-now-mysql crash server_clocks::mysql::$earlier src/store/mysql/sql/complete.sql 's/-1000000/0/'
 mutate forgotten-until-now-memcached crash clocks::memcached::forgotten_response_of_a_fast_clock_is_not_replayed \
     $memcached/wall.rs 's/0 => LONG_AGO/0 => now + LONG_AGO/'
 

@@ -233,17 +233,20 @@ pub(super) const RENEW: &str = concat!(
 pub(super) const CHECKPOINT: &str =
     concat!("UPDATE onceflight_records SET checkpoint = :data WHERE ", owned_by_lead!());
 
-/// Completes a lead. `:until` is `:expires` on the boot clock.
+/// Completes a lead. `:until` is `:expires` on the boot clock. The response of a forgotten lead
+/// expires a second early, because a concurrent reader may have read the clock before this statement.
 pub(super) const SETTLE: &str = concat!(
     "UPDATE onceflight_records SET state = 2, status = :status, body = :body, checkpoint = NULL, boot = :boot,
-        lease_until = iif(watched > 1, :now, :until), expires = iif(watched > 1, :wall, :expires), watched = 0 WHERE ",
+        lease_until = iif(watched > 1, max(:now - 1000000000, 0), :until),
+        expires = iif(watched > 1, :wall - 1000, :expires), watched = 0 WHERE ",
     owned_by_lead!()
 );
 
 /// The public variant of `SETTLE`, whose retention uses only the wall clock.
 const COMPLETE: &str = concat!(
     "UPDATE onceflight_records SET state = 2, status = :status, body = :body, checkpoint = NULL,
-        lease_until = NULL, expires = iif(watched > 1, strftime('%s', 'now') * 1000, :expires), watched = 0 WHERE ",
+        lease_until = NULL, expires = iif(watched > 1, strftime('%s', 'now') * 1000 - 1000, :expires),
+        watched = 0 WHERE ",
     owned_by_lead!()
 );
 

@@ -84,7 +84,8 @@ SELECT array_agg(ordinal) AS ordinals FROM renewed
 WITH saved AS (
     UPDATE {schema}.onceflight_records
     SET state = 2, status = my_status, body = my_body, checkpoint = NULL,
-        expires_at = coalesce(clock_timestamp() + CASE WHEN status < 0 THEN 0 ELSE ttl END * interval '1 us', 'infinity'),
+        expires_at = coalesce(clock_timestamp()
+            + CASE WHEN status < 0 THEN -1000000 ELSE ttl END * interval '1 us', 'infinity'),
         watched = {notify} IS NOT NULL
     FROM unnest($1::bytea[], $2::bytea[], $3::bigint[], $4::integer[], $5::bytea[], $6::bigint[])
         WITH ORDINALITY AS my (my_id, my_token, my_epoch, my_status, my_body, ttl, ordinal)
