@@ -1347,7 +1347,7 @@ void onceflight_steps_free(onceflight_steps *steps);
 /// - "cancel" (`:id :token :epoch`) ends a lead whose work had no effect.
 /// - "abandon" (`:id :token :epoch`) ends a lead if this or an earlier attempt may have taken
 ///   effect.
-/// - "purge" (`:before :max`) deletes up to `:max` expired records. Set `:before` to a few seconds
+/// - "purge" (`:before :max`) deletes up to `:max` expired records. Set `:before` to ten seconds
 ///   before `:wall`, so that waiting callers still receive their response. Run the statement
 ///   periodically if the program has no onceflight table open.
 ///

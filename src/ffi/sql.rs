@@ -49,7 +49,7 @@ use super::key::text;
 /// - "cancel" (`:id :token :epoch`) ends a lead whose work had no effect.
 /// - "abandon" (`:id :token :epoch`) ends a lead if this or an earlier attempt may have taken
 ///   effect.
-/// - "purge" (`:before :max`) deletes up to `:max` expired records. Set `:before` to a few seconds
+/// - "purge" (`:before :max`) deletes up to `:max` expired records. Set `:before` to ten seconds
 ///   before `:wall`, so that waiting callers still receive their response. Run the statement
 ///   periodically if the program has no onceflight table open.
 ///

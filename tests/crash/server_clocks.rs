@@ -97,10 +97,17 @@ fn forgotten_response_is_not_replayed_at_an_earlier_time(fixture: &Fixture) {
     let lead = table.begin("k").lead();
     other.forget("k").unwrap();
     lead.complete(response("outdated")).unwrap();
+    let batch = table.run_many(["a", "b"], |keys| {
+        other.forget("a").unwrap();
+        vec![response("outdated"); keys.len()]
+    });
+    assert!(batch.iter().all(Result::is_ok));
 
     clock.set(-1);
-    assert!(other.look_up("k").unwrap().is_none());
-    other.begin("k").lead().cancel().unwrap();
+    for key in ["k", "a"] {
+        assert!(other.look_up(key).unwrap().is_none());
+        other.begin(key).lead().cancel().unwrap();
+    }
 }
 
 fn forward_jump_expires_leases_and_fences_increase(fixture: &Fixture) {

@@ -234,8 +234,11 @@ at postgres sql/insert.sql 's/statement_timestamp\(\) >= \$10::timestamptz/\$10:
 mutate late-after-a-lock-mysql store mysql_transaction::claim_unblocked_after_its_deadline_leaves_nothing \
     src/store/mysql/sql/may_lead.sql 's/sysdate\(6\)/now(6)/'
 
-mutate forget-unlogged store mysql_server::repeated_invalidation_survives_a_crash src/store/mysql/invalidate.rs \
+mutate forget-unlogged store mysql_invalidation::repeated_invalidation_survives_a_crash src/store/mysql/invalidate.rs \
     's/let id = RecordId\(self/if true { return Ok(()); } $&/'
+mutate forget-keeps-restored-record store \
+    mysql_invalidation::forget_deletes_a_restored_record_after_it_has_seen_a_successor src/store/mysql/invalidate.rs \
+    's/epoch\.min\(\*oldest_epoch\)/if *oldest_epoch == i64::MAX { epoch } else { i64::MIN }/'
 
 rule forgotten-on-its-way forgets::%::response_of_forgotten_lead_is_not_cached
 at sqlite statements.rs 's/iif\(watched > 1/iif(watched > 9/g'
@@ -248,6 +251,7 @@ earlier=forgotten_response_is_not_replayed_at_an_earlier_time
 mutate forgotten-until-now-sqlite crash suspend::sqlite::$earlier $sqlite/statements.rs \
     's/:now - 1000000000/:now/; s/:wall - 1000/:wall/'
 mutate forgotten-until-now-postgres crash server_clocks::postgres::$earlier $postgres/sql/complete.sql 's/-1000000/0/'
+mutate forgotten-until-now-batch crash server_clocks::postgres::$earlier $postgres/sql/many.sql 's/-1000000/0/'
 mutate forgotten-until-now-mysql crash server_clocks::mysql::$earlier src/store/mysql/sql/complete.sql 's/-1000000/0/'
 mutate forgotten-until-now-memcached crash clocks::memcached::forgotten_response_of_a_fast_clock_is_not_replayed \
     $memcached/wall.rs 's/0 => LONG_AGO/0 => now + LONG_AGO/'

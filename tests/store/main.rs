@@ -48,6 +48,8 @@ mod keepalive;
 #[cfg(feature = "memcached")]
 mod memcached_servers;
 #[cfg(feature = "mysql")]
+mod mysql_invalidation;
+#[cfg(feature = "mysql")]
 mod mysql_server;
 #[cfg(all(feature = "mysql", feature = "tls"))]
 mod mysql_tls;

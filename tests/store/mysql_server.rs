@@ -73,7 +73,7 @@ fn url(database: &str) -> String {
     format!("{server}/{database}")
 }
 
-fn connect(url: &str) -> Conn {
+pub fn connect(url: &str) -> Conn {
     Conn::new(Opts::from_url(url).expect("a URL")).expect("a connection")
 }
 
@@ -271,46 +271,6 @@ fn killed_session_is_replaced() {
     database.end_sessions();
     for number in 0..8 {
         lead(&store, &RecordKey::new("scope", number.to_string()).expect("a short scope"));
-    }
-}
-
-/// MariaDB shows a commit before it has logged it. The first call runs while the server postpones
-/// its log, which extends that moment until the crash.
-#[test]
-fn repeated_invalidation_survives_a_crash() {
-    type Invalidate = fn(&MysqlStore, &RecordKey, Instant) -> Result<bool, Error>;
-    let cases: [(&str, Invalidate, bool); 3] = [
-        ("forget", MysqlStore::forget, true),
-        ("forget of a lead", MysqlStore::forget, false),
-        ("evict", MysqlStore::evict, true),
-    ];
-    let server = Servers::start("mysql", &[]);
-    let response = Response::new(200, b"outdated".as_slice());
-    for (name, invalidate, is_completed) in cases {
-        let mut admin = connect(&server.url);
-        admin.query_drop("SET GLOBAL innodb_flush_log_at_timeout = 2700").expect("a setting");
-        let store = MysqlStore::open(&server.url).expect("a store");
-        let (key, first) = (RecordKey::new("scope", name).expect("a short scope"), claim());
-        let held = led(&first, store.claim(&key, &first, soon()).expect("a claim")).held;
-        if is_completed {
-            let done = store.complete(&key, held, &response, LONG, soon()).expect("a reply");
-            assert_eq!(done, Settled::Done);
-        }
-        for flushes in [0, 1] {
-            let setting = format!("SET GLOBAL innodb_flush_log_at_trx_commit = {flushes}");
-            admin.query_drop(setting).expect("a setting");
-            invalidate(&store, &key, soon()).expect("a reply");
-        }
-
-        server.control("mysql", "kill");
-        server.control("mysql", "start");
-        let store = MysqlStore::open(&server.url).expect("a store");
-        if !is_completed {
-            let done = store.complete(&key, held, &response, LONG, soon()).expect("a reply");
-            assert_eq!(done, Settled::Done);
-        }
-        let claimed = store.claim(&key, &claim(), soon()).expect("a claim");
-        assert!(matches!(claimed, Claimed::Lead(_)), "after {name}: {claimed:?}");
     }
 }
 

@@ -40,10 +40,10 @@ pub(super) fn forget(
     key: &RecordKey,
     deadline: Instant,
 ) -> Result<bool, Error> {
-    let mut first_epoch = None;
+    let mut oldest_epoch = i64::MAX;
     loop {
         let outcome = store.pool.with(deadline, |connection| {
-            Attempt { store, connection, id: key.id(), deadline }.forget(key, &mut first_epoch)
+            Attempt { store, connection, id: key.id(), deadline }.forget(key, &mut oldest_epoch)
         })?;
         if let Some(was_live) = outcome {
             return Ok(was_live);
@@ -71,7 +71,7 @@ impl Attempt<'_> {
     fn forget(
         &mut self,
         key: &RecordKey,
-        first_epoch: &mut Option<i64>,
+        oldest_epoch: &mut i64,
     ) -> Result<Option<bool>, ConnectionFailure> {
         let id = self.id;
         let Some(row) = self.look()? else {
@@ -79,8 +79,10 @@ impl Attempt<'_> {
         };
         let cells = Cells { row: &row, id };
         let state = cells.optional_number(STATE_COLUMN).map_err(Rejected)?;
-        let epoch = cells.number(EPOCH_COLUMN).map_err(Rejected)?;
-        if state == Some(TOMBSTONE) || *first_epoch.get_or_insert(epoch) != epoch {
+        let epoch: i64 = cells.number(EPOCH_COLUMN).map_err(Rejected)?;
+        // A newer epoch began after this call, and stays. An older one was restored by a crash.
+        *oldest_epoch = epoch.min(*oldest_epoch);
+        if state == Some(TOMBSTONE) || epoch > *oldest_epoch {
             self.flush_log()?;
             return Ok(Some(false));
         }

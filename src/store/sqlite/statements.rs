@@ -153,7 +153,7 @@ pub struct SqliteStatements {
     /// successor must roll back or use `abandon`, since an earlier attempt may have taken effect.
     pub cancel: &'static str,
     /// Deletes at most `:max` records that expired before `:before`. The statement can run at any
-    /// time. `:before` is on the clock of `:wall`, and should be a few seconds in the past so that
+    /// time. `:before` is on the clock of `:wall`, and should be ten seconds in the past so that
     /// waiting callers still get their response.
     pub purge: &'static str,
     /// Abandons a lead, so that the next leader knows of the attempt. Parameters and result are
