@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -125,6 +126,10 @@ def write(files: dict[str, str]) -> None:
         if not path.exists() or path.read_bytes() != content:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(content)
+    # The tests run the copy's scripts, for example to start a server.
+    for file in sources:
+        if (ROOT / file).is_file():
+            shutil.copymode(ROOT / file, COPY / file)
 
 
 def build(mutation: Mutation) -> str:
@@ -132,7 +137,8 @@ def build(mutation: Mutation) -> str:
     suite = SUITES[mutation.suite]
     command = ["cargo", *suite.build.split(), mutation.target, "--locked", "--message-format=json"]
     # The normal build directory supplies the dependencies. Distinct profile settings keep the mutated artifacts apart.
-    command += [f"--config=profile.dev.package.{suite.package}.{it}" for it in ("debug=false", "codegen-units=255")]
+    for package in suite.packages:
+        command += [f"--config=profile.dev.package.{package}.{it}" for it in ("debug=false", "codegen-units=255")]
     place, shared = (COPY / "models", ROOT / "models/target") if mutation.suite == "models" else (COPY, TARGET)
     environment = os.environ | {"CARGO_BUILD_BUILD_DIR": str(shared), "CARGO_TARGET_DIR": str(TARGET / "mutations")}
     done = subprocess.run(command, cwd=place, env=environment, capture_output=True, text=True, check=False)
