@@ -64,11 +64,11 @@ fn forget_deletes_a_restored_record_after_it_has_seen_a_successor() {
     });
 }
 
-/// Forgets a completed record and calls `change`. A second `forget` then reads the record, and a
-/// simulated crash restores the completed one and ends the connection before that call can write.
+/// Forgets a completed record and calls `change`. Another `forget` then reads the record, and a
+/// simulated crash restores the completed one and ends the connection before that call returns.
 fn forget_during_a_crash(change: impl Fn(&MysqlStore, &RecordKey)) {
     const WRITER: &str = "SELECT id FROM information_schema.processlist
-        WHERE db = database() AND id != connection_id() AND info REGEXP 'UPDATE'";
+        WHERE db = database() AND id != connection_id() AND info REGEXP 'ON DUPLICATE KEY'";
     let database = Database::new();
     let store = database.open();
     let (key, first) = (RecordKey::new("scope", "key").expect("a short scope"), claim());
@@ -77,18 +77,20 @@ fn forget_during_a_crash(change: impl Fn(&MysqlStore, &RecordKey)) {
     assert_eq!(store.complete(&key, held, &response, LONG, soon()).unwrap(), Settled::Done);
     database.run("CREATE TABLE logged AS SELECT * FROM onceflight_records");
     assert!(store.forget(&key, soon()).expect("a reply"));
+    // A repeated call creates the row that every later call writes to flush the log.
+    assert!(!store.forget(&key, soon()).expect("a reply"));
     change(&store, &key);
 
     let mut admin = database.connect();
-    let block_writes = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; BEGIN;
-        SELECT * FROM onceflight_records FOR UPDATE";
-    admin.query_drop(block_writes).expect("a lock");
+    let block_flush = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; BEGIN;
+        SELECT * FROM onceflight_records WHERE scope = '' FOR UPDATE";
+    admin.query_drop(block_flush).expect("a lock");
     thread::scope(|scope| {
         let forget = scope.spawn(|| store.forget(&key, soon()));
         let writer: u64 = eventually("a write", || admin.query_first(WRITER).expect("sessions"));
-        let crash =
-            format!("KILL {writer}; REPLACE INTO onceflight_records SELECT * FROM logged; COMMIT");
-        admin.query_drop(crash).expect("no error");
+        // The record is restored first, because no call reads between a crash and the recovery.
+        database.run("REPLACE INTO onceflight_records SELECT * FROM logged");
+        admin.query_drop(format!("KILL {writer}; COMMIT")).expect("no error");
         assert!(forget.join().unwrap().expect("a reply"), "the restored record was deleted");
     });
     assert!(store.read(&key, soon()).expect("a reply").is_none());
