@@ -218,7 +218,11 @@ impl Case<'_> {
     fn options_are_honoured(&self) -> bool {
         let Some((source, Role::Replayed)) = self.source() else { return true };
         let is_stale = source.request.renew_before == LONG;
-        !source.request.ttl.is_zero() && (!is_stale || self.call.request.accepts_stale())
+        // A store reads its clock before the record, so a call that overlaps the completion can find
+        // a response with a TTL of zero unexpired.
+        let may_share = self.is_over_store && source.may_overlap(self.call);
+        let is_readable = !source.request.ttl.is_zero() || may_share;
+        is_readable && (!is_stale || self.call.request.accepts_stale())
     }
 
     fn work_is_exclusive(&self) -> bool {
