@@ -1,7 +1,7 @@
 //! A regression check on the cost of a onceflight call relative to a peer in the same round.
 //!
-//! `ratios.txt` holds the recorded ratios. Absolute times vary between machines and over time, but
-//! these ratios vary by only a few percent.
+//! `ratios.txt` holds the recorded ratios. They vary far less than absolute times do, but can
+//! differ by a quarter between processors.
 
 use std::fs;
 
