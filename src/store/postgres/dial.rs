@@ -10,8 +10,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
 #[cfg(unix)]
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 use socket2::{SockRef, TcpKeepalive};
@@ -22,6 +22,7 @@ use super::executor::Executor;
 #[cfg(unix)]
 use super::parameters::default_host;
 use super::wire::Wire;
+use crate::platform::sync::{Condvar, Mutex};
 use crate::platform::{clock, signals};
 
 const TIMED_OUT_PENALTY: Duration = Duration::from_secs(60);
@@ -127,16 +128,27 @@ impl PostgresHost {
 }
 
 /// Resolves a name on a separate thread, because the system resolver has no timeout parameter.
+///
+/// The caller waits on a condvar. A channel would allocate a handle for the calling thread, which
+/// Valgrind reports as leaked if that is the main thread of a C program.
 fn resolve(name: &str, port: u16, until: Instant) -> io::Result<Vec<SocketAddr>> {
-    let (found, receiver) = sync_channel(1);
-    let name = name.to_owned();
+    let lookup = Arc::new((Mutex::new(None), Condvar::default()));
+    let (name, shared) = (name.to_owned(), Arc::clone(&lookup));
     signals::spawn("onceflight-dns", move || {
-        let _ = found.send((&*name, port).to_socket_addrs().map(Iterator::collect));
+        let addresses = (&*name, port).to_socket_addrs().map(Iterator::collect);
+        let (result, finished) = &*shared;
+        *result.lock() = Some(addresses);
+        finished.notify_one();
     })?;
-    let left = until.saturating_duration_since(Instant::now());
-    let timed_out =
-        || io::Error::new(io::ErrorKind::TimedOut, "its name could not be resolved in time");
-    receiver.recv_timeout(left).unwrap_or_else(|_| Err(timed_out()))
+    let deadline = clock::from_now(until.saturating_duration_since(Instant::now()));
+    let (result, finished) = &*lookup;
+    let mut result = result.lock();
+    while result.is_none() && !clock::passed(deadline) {
+        result = finished.wait(result, deadline);
+    }
+    result.take().unwrap_or_else(|| {
+        Err(io::Error::new(io::ErrorKind::TimedOut, "its name could not be resolved in time"))
+    })
 }
 
 impl PostgresAddress {
