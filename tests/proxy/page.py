@@ -58,7 +58,7 @@ def main():
     for part in [
         "<dt>led</dt><dd>1</dd>",
         "<dt>replayed</dt><dd>2</dd>",
-        "<dt>spared the backend</dt><dd>67 %</dd>",
+        "<dt>deduplicated</dt><dd>67 %</dd>",
         "<td>POST /&amp;lt;b&amp;gt;%22x%22</td><td>2</td>",
     ]:
         assert part in shown, f"no {part} in\n{shown}"
