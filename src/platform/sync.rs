@@ -321,6 +321,10 @@ mod tests {
     use std::time::Duration;
     use std::{fs, panic, thread};
 
+    /// The child's threads yield a hundred times before they sleep, which takes over a minute on an
+    /// overloaded machine.
+    const HANG_TIMEOUT_SECONDS: u32 = 500;
+
     /// A child's threads must not park in the table of parked threads inherited from the parent.
     #[test]
     fn contended_lock_works_after_fork() {
@@ -331,7 +335,7 @@ mod tests {
         let forked = || unsafe {
             match libc::fork() {
                 0 => {
-                    libc::alarm(60);
+                    libc::alarm(HANG_TIMEOUT_SECONDS);
                     // The child's threads reuse the stacks of the parent's threads.
                     let rounds = || (0..10).for_each(|_| while_threads_wait(16, || ()));
                     libc::_exit(i32::from(panic::catch_unwind(rounds).is_err()));
