@@ -11,14 +11,14 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-NO_SERVERS = "^the servers don't start"
+SERVER_FAILURE = "^the server script failed"
 
 
 @dataclass(frozen=True)
 class Suite:
     build: str = "test --no-run --all-features --test"  # The cargo command that builds a target.
     fails: str = "^test result: FAILED"  # This matches the output of a failed test.
-    errs: str = NO_SERVERS  # This matches a failure that is unrelated to the mutation's guarantee.
+    errs: str = SERVER_FAILURE  # This matches a failure that is unrelated to the mutation's guarantee.
     # Cargo would confuse these packages of the copy with the originals, because they have the same relative paths.
     packages: tuple[str, ...] = ("onceflight", "test-support")
 
@@ -31,7 +31,7 @@ SUITES = {
     "http": Suite("build --all-features --example", r"^FAILED \("),
     "python": Suite("build --all-features --package", r"^\d+ failed"),
     # A mutated statement may no longer run at all, and then a call that should succeed returns a Store error.
-    "store": Suite(errs=NO_SERVERS + r"|^[^{]*: Error \{ kind: Store,"),
+    "store": Suite(errs=SERVER_FAILURE + r"|^[^{]*: Error \{ kind: Store,"),
 }
 
 

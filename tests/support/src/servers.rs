@@ -21,7 +21,7 @@ impl Servers {
         let mut shell = Command::new("bash");
         shell.args(["-c", script, SCRIPT, &store.replace('_', "-")]).stderr(Stdio::inherit());
         let output = shell.envs(environment.iter().copied()).output().expect("bash");
-        assert!(output.status.success(), "the servers don't start");
+        assert!(output.status.success(), "the server script failed: start {store}");
         let output = String::from_utf8(output.stdout).expect("text");
         let pairs = output.lines().filter_map(|line| line.split_once('='));
         let variables: HashMap<_, _> = pairs.collect();
@@ -39,7 +39,7 @@ impl Servers {
     /// finished.
     pub fn control(&self, server: &str, action: &str) {
         let status = Command::new(self.dir.join(format!("{server}.{action}"))).status();
-        assert!(status.expect("a script").success(), "{server}.{action}");
+        assert!(status.expect("a script").success(), "the server script failed: {server}.{action}");
     }
 }
 
