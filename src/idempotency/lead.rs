@@ -170,7 +170,7 @@ impl<'t> Lead<'t> {
     }
 
     /// Like [`complete`](Self::complete), but stores the response for `ttl`. With a TTL of zero,
-    /// only the callers that are already waiting receive the response.
+    /// only the callers whose calls overlap this one receive the response.
     pub fn complete_for(self, response: Response, ttl: Duration) -> Result<(), Refused<'t>> {
         self.finish(response, Some(ttl))
     }

@@ -158,10 +158,11 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
 
     /// Deletes a completed or released record, and returns whether an unexpired one existed.
     ///
-    /// An in-progress record is not deleted, but its response will be stored with a TTL of zero.
-    /// The response may be outdated, because the leader may have read its input before the change
-    /// that prompted this call. Callers that claim the key later are told to wait for a higher
-    /// epoch than the current leader's, so they don't receive that response.
+    /// An in-progress record is not deleted, but its response will be stored as expired, even for
+    /// a reader that read the clock before the completion. The response may be outdated, because
+    /// the leader may have read its input before the change that prompted this call. Callers that
+    /// claim the key later are told to wait for a higher epoch than the current leader's, so they
+    /// don't receive that response.
     fn forget(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error>;
 
     /// Returns the record of a key, unless it has expired.

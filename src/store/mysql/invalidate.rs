@@ -80,7 +80,8 @@ impl Attempt<'_> {
         let cells = Cells { row: &row, id };
         let state = cells.optional_number(STATE_COLUMN).map_err(Rejected)?;
         let epoch: i64 = cells.number(EPOCH_COLUMN).map_err(Rejected)?;
-        // A newer epoch began after this call, and stays. An older one was restored by a crash.
+        // A newer epoch belongs to a lead that began during this call, so it is kept. An older one
+        // was restored by a crash, and must be forgotten.
         *oldest_epoch = epoch.min(*oldest_epoch);
         if state == Some(TOMBSTONE) || epoch > *oldest_epoch {
             self.flush_log()?;
