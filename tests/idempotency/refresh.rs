@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use onceflight::idempotency::{Builder, Request};
+use onceflight::idempotency::{Begin, Builder, Request};
 use onceflight::store::{MemoryStore, Response};
 use onceflight::{ErrorKind, Outcome, Role};
 use parking_lot::RwLock;
@@ -160,7 +160,12 @@ fn detached_refreshes_are_bounded() {
     assert_eq!(one.request("new").run_detached(|| response(2)).unwrap().role, Role::Led);
     drop(is_slow);
     wait_until("the end of all refreshes", || one.stats().in_flight == 0);
-    assert_eq!(one.begin("0").lead().stale(), Some(response(2)));
+    // A call gets the stale response until the finished refresh has released its key.
+    let lead = eventually("a lead", || match one.begin("0") {
+        Ok(Begin::Lead(lead)) => Some(lead),
+        _ => None,
+    });
+    assert_eq!(lead.stale(), Some(response(2)));
 }
 
 #[cfg(feature = "tokio")]
