@@ -126,12 +126,6 @@ impl Call {
         is_unbounded || overlap(&self.span, &other.span)
     }
 
-    /// Returns whether its value may have been stored during `other`.
-    fn may_complete_during(&self, other: &Self) -> bool {
-        let has_led = self.reply == Reply::Value(self.request.id, Role::Led);
-        if has_led { overlap(&self.span, &other.span) } else { self.may_overlap(other) }
-    }
-
     /// Returns whether the failure of another key has discarded its batch's replies.
     fn is_in_failed_batch(&self) -> bool {
         self.operation == Operation::RunMany && matches!(self.reply, Reply::Failure(_))
@@ -224,11 +218,7 @@ impl Case<'_> {
     fn options_are_honoured(&self) -> bool {
         let Some((source, Role::Replayed)) = self.source() else { return true };
         let is_stale = source.request.renew_before == LONG;
-        // A store may read its clock before the record, so a call that overlaps the completion can
-        // find a response with a TTL of zero unexpired.
-        let may_share = self.is_over_store && source.may_complete_during(self.call);
-        let is_readable = !source.request.ttl.is_zero() || may_share;
-        is_readable && (!is_stale || self.call.request.accepts_stale())
+        !source.request.ttl.is_zero() && (!is_stale || self.call.request.accepts_stale())
     }
 
     fn work_is_exclusive(&self) -> bool {
