@@ -38,6 +38,10 @@ mutate promoted-lease-not-watched table::table::tests::lease_timer_is_set_for_ea
 mutate parked-among-the-parents-threads platform::sync::tests::contended_lock_works_after_fork src/platform/sync.rs \
     's/if fork::generation\(\) == 0 \{ self\.0\.lock\(\)/if true { self.0.lock()/'
 
+# Expiry in SQLite.
+mutate expiry-by-the-earlier-reading store::sqlite::tests::response_that_expires_after_the_clocks_were_read_is_not_replayed \
+    src/store/sqlite/ops.rs 's/left <= times\.elapsed_millis\(\)/left <= times.elapsed_millis().min(0)/'
+
 # Lead IDs and fences.
 mutate fence-of-the-leads-number table::settle::tests::fences_increase_when_lead_ids_wrap src/table/settle.rs \
     's/LAST\.fetch_add\(1, Ordering::Relaxed\) \+ 1/lead.get()/'

@@ -15,7 +15,8 @@ use rusqlite::{Row, named_params};
 
 use super::fault::SqliteFault;
 use super::query::{Params, RecordOps, integer};
-use super::{statements as sql, times};
+use super::statements as sql;
+use super::times::{self, Times};
 use crate::error::Error;
 use crate::store::rules::decide_settle;
 use crate::store::sql::claim::{ClaimAction, ExistingRecord};
@@ -52,9 +53,14 @@ impl Decision {
         row: &Row<'_>,
         key: &RecordKey,
         claim: &Claim<'_>,
+        times: &Times,
         has_waited: bool,
     ) -> Result<Self, Error> {
-        let found = ExistingRecord::decode(row, key.id())?;
+        let mut found = ExistingRecord::decode(row, key.id())?;
+        // The clocks were read before the record. A response that was stored in between would seem
+        // unexpired even with a TTL of zero, so its expiry is checked against a new reading.
+        let ttl_left = Cells { row, id: key.id() }.optional_number(sql::TTL_LEFT_COLUMN)?;
+        found.summary.is_expired |= ttl_left.is_some_and(|left| left <= times.elapsed_millis());
         // A delayed heartbeat arrives within a quarter of the lease, so report that much time as
         // remaining.
         let with_late_heartbeat = |claimed| match claimed {
@@ -120,7 +126,7 @@ impl RecordOps<'_> {
             ":now": (self.times.uptime - heartbeat_delay).max(0),
         };
         let decision = self.first(sql::FIND, params, |row| {
-            Decision::from_row(row, key, claim, heartbeat_delay > 0)
+            Decision::from_row(row, key, claim, &self.times, heartbeat_delay > 0)
         })?;
         Ok(decision.unwrap_or(Decision::Vacant(Succession::NONE)))
     }

@@ -180,7 +180,8 @@ pub(super) const WAL_CHECKPOINT: &str = "PRAGMA wal_checkpoint(PASSIVE)";
 pub(super) const LOCK: &str = "UPDATE onceflight_meta SET value = value WHERE 0";
 
 /// Selects a record in the columns that `sql/claim.rs` decodes. The table does not store whether
-/// the previous lead was lost, so every successor counts as a takeover.
+/// the previous lead was lost, so every successor counts as a takeover. The last column is
+/// [`TTL_LEFT_COLUMN`].
 pub(super) const FIND: &str = concat!(
     "SELECT state, epoch, attempt, attempt > 1 AS taken_over, iif(length(boot) = 16, token, NULL) AS token,
         scope = :scope AND key = :key AS is_same_key, fingerprint, iif(",
@@ -188,9 +189,15 @@ pub(super) const FIND: &str = concat!(
     ", (lease_until - :now + 999) / 1000, 0) AS lease_left, ",
     expired!(),
     " AS is_expired, watched & 1 AS is_watched, watched & 2 AS is_forgotten,
-        checkpoint IS NOT NULL AS has_checkpoint, checkpoint, status, body
+        checkpoint IS NOT NULL AS has_checkpoint, checkpoint, status, body, iif(state = 2, ",
+    expires!(),
+    " - :wall, NULL) AS ttl_left
     FROM onceflight_records WHERE id = :id"
 );
+
+/// The column of `FIND` with a response's remaining TTL in milliseconds. It is NULL if the record
+/// has no response or never expires.
+pub(super) const TTL_LEFT_COLUMN: usize = 15;
 
 /// The public variant of `FIND`. Its cases follow the order of `rules::decide_claim`.
 const LOOK: &str = concat!(

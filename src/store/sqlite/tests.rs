@@ -6,6 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::SqliteStore;
+use super::ops::Decision;
 use crate::ErrorKind;
 use crate::store::{Claim, Claimed, Heard, Held, RecordKey, Response, Settled, Store, Token};
 
@@ -88,6 +89,35 @@ fn queued<T: Send>(store: &SqliteStore, calls: usize, call: impl Fn(usize) -> T 
         drop(held);
         callers.into_iter().map(|caller| caller.join().unwrap()).collect()
     })
+}
+
+/// A batch reads the clocks once, so another connection can complete a key before it is evaluated.
+#[test]
+fn response_that_expires_after_the_clocks_were_read_is_not_replayed() {
+    let (_file, store) = store();
+    let (uncached, cached) = (lead(&store, 0), lead(&store, 1));
+    let follower = Claim { following: Some(uncached.epoch), ..Claim::for_test() };
+    let claims = [(0, Claim::for_test()), (0, follower), (1, Claim::for_test())];
+
+    let has_response = store.read(soon(), |ops| {
+        // Expiry has a resolution of one millisecond.
+        while ops.times.elapsed_millis() < 2 {
+            thread::yield_now();
+        }
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let settled =
+                    store.complete(&key(0), uncached, &response(0), Duration::ZERO, soon());
+                assert_eq!(settled, Ok(Settled::Done));
+                complete(&store, 1, cached);
+            });
+        });
+        Ok(claims.each_ref().map(|(number, claim)| {
+            let decision = ops.evaluate(&key(*number), claim);
+            matches!(decision, Ok(Decision::Return(Claimed::Completed(_))))
+        }))
+    });
+    assert_eq!(has_response, Ok([false, true, true]));
 }
 
 #[test]

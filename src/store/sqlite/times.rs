@@ -8,6 +8,8 @@ use crate::platform::clock;
 /// durations cannot overflow.
 pub(super) const MAX_MILLIS: i64 = 1 << 53;
 
+const NANOS_PER_MILLI: i64 = 1_000_000;
+
 /// One reading of both clocks.
 pub(super) struct Times {
     /// The boot that `uptime` counts from.
@@ -29,6 +31,12 @@ impl Times {
             wall: millis(since_1970).unwrap_or(MAX_MILLIS),
             waited: 0,
         }
+    }
+
+    /// Returns how many milliseconds have passed on the boot clock since this reading. Both times
+    /// are truncated to milliseconds first, as they are in the SQL expression for an expiry.
+    pub(super) fn elapsed_millis(&self) -> i64 {
+        Self::now(self.boot).uptime / NANOS_PER_MILLI - self.uptime / NANOS_PER_MILLI
     }
 
     /// Records a wait for the write lock that started at the uptime `since`.
@@ -54,7 +62,7 @@ impl Times {
     /// Returns when the system booted, according to the wall clock as it is currently set. Returns
     /// `None` if boots cannot be distinguished.
     pub(super) fn boot_time(&self) -> Option<i64> {
-        (self.boot != [0; 16]).then_some(self.wall - self.uptime / 1_000_000)
+        (self.boot != [0; 16]).then_some(self.wall - self.uptime / NANOS_PER_MILLI)
     }
 
     /// Adds `span` to the current wall-clock time. The result is rounded down so that no TTL is
