@@ -114,11 +114,11 @@ impl Share {
 
     /// Makes `future` the work of all callers, and returns its output. A panic in the future
     /// resumes here, regardless of which caller polled it.
-    pub async fn lead<T: Send + 'static>(
+    pub fn lead<T: Send + 'static>(
         &self,
         future: impl Future<Output = T> + Send + 'static,
-    ) -> T {
-        self.join(self.start(future, None)).await
+    ) -> impl Future<Output = T> {
+        self.join(self.start(future, None))
     }
 
     /// Makes `future` the work of all callers, without polling it. A task with a `driver` may be
@@ -168,7 +168,12 @@ impl Share {
     fn watch(&self, cx: &Context<'_>) -> Option<Arc<Task>> {
         let waker = cx.waker().clone();
         let mut state = self.work.0.lock();
-        let earlier = state.callers.entry(self.number).or_default().waker.replace(waker);
+        let earlier = state
+            .callers
+            .get_mut(&self.number)
+            .expect("a share is registered")
+            .waker
+            .replace(waker);
         let task = state.task.clone();
         drop(state);
         drop(earlier);
