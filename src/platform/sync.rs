@@ -321,9 +321,7 @@ mod tests {
     use std::time::Duration;
     use std::{fs, panic, thread};
 
-    /// The child's threads yield a hundred times before they sleep, which takes over a minute on an
-    /// overloaded machine.
-    const HANG_TIMEOUT_SECONDS: u32 = 500;
+    const HANG_TIMEOUT_SECONDS: u32 = 60;
 
     /// A child's threads must not park in the table of parked threads inherited from the parent.
     #[test]
@@ -351,6 +349,18 @@ mod tests {
         assert!(status.success(), "{status}");
     }
 
+    /// Returns whether a thread is parked or is polling a lock. A polling thread is almost always
+    /// runnable on an overloaded machine, so its context switches are counted instead.
+    fn is_waiting(thread: &Path) -> bool {
+        /// This is well above the number of times that `parking_lot` yields before it parks.
+        const POLLING_SWITCHES: u64 = 25;
+        let status = fs::read_to_string(thread.join("status")).unwrap();
+        let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim();
+        let count = |name| field(name).parse::<u64>().unwrap();
+        let switches = count("voluntary_ctxt_switches:") + count("nonvoluntary_ctxt_switches:");
+        field("State:").starts_with('S') || switches >= POLLING_SWITCHES
+    }
+
     /// Runs `work` while `count` threads are each parked on a lock.
     fn while_threads_wait<T>(count: usize, work: impl FnOnce() -> T) -> T {
         let locks: Vec<_> = (0..count).map(|_| ByteMutex::new(())).collect();
@@ -365,8 +375,7 @@ mod tests {
                 });
             }
             for waiting in receiver.iter().take(count) {
-                let stat = Path::new("/proc").join(waiting).join("stat");
-                while !fs::read_to_string(&stat).unwrap().contains(") S ") {
+                while !is_waiting(&Path::new("/proc").join(&waiting)) {
                     thread::sleep(Duration::from_millis(1)); // Parking raises no event.
                 }
             }
