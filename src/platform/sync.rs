@@ -361,7 +361,7 @@ mod tests {
         field("State:").starts_with('S') || switches >= POLLING_SWITCHES
     }
 
-    /// Runs `work` while `count` threads are each parked on a lock.
+    /// Runs `work` while `count` threads are each waiting for a lock.
     fn while_threads_wait<T>(count: usize, work: impl FnOnce() -> T) -> T {
         let locks: Vec<_> = (0..count).map(|_| ByteMutex::new(())).collect();
         let (sender, receiver) = mpsc::channel();

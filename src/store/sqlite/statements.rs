@@ -196,7 +196,7 @@ pub(super) const FIND: &str = concat!(
 );
 
 /// The column of `FIND` with a response's remaining TTL in milliseconds. It is NULL if the record
-/// has no response or never expires.
+/// has no response or never expires. Only Postgres uses the same index for `column::SCHEMA`.
 pub(super) const TTL_LEFT_COLUMN: usize = 15;
 
 /// The public variant of `FIND`. Its cases follow the order of `rules::decide_claim`.

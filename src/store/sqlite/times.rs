@@ -34,7 +34,8 @@ impl Times {
     }
 
     /// Returns how many milliseconds have passed on the boot clock since this reading. Both times
-    /// are truncated to milliseconds first, as they are in the SQL expression for an expiry.
+    /// are truncated to milliseconds first, like an expiry on that clock. For an expiry on the wall
+    /// clock, the result can be off by one.
     pub(super) fn elapsed_millis(&self) -> i64 {
         Self::now(self.boot).uptime / NANOS_PER_MILLI - self.uptime / NANOS_PER_MILLI
     }
