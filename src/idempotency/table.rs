@@ -165,7 +165,7 @@ impl StoreTable {
 
     /// Returns whether this process holds a response for the key that the store hasn't accepted.
     pub fn has_unrecorded(&self, key: &RecordKey) -> bool {
-        self.driver.registry.unrecorded(key).is_some()
+        !self.is_forked() && self.driver.registry.unrecorded(key).is_some()
     }
 
     /// Increments the handle count.

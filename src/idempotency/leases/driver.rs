@@ -170,8 +170,12 @@ impl LeadDriver {
         check_len("response", len, ("max_response_len", self.config.max_response_len), remedy)
     }
 
-    /// Applies an event, and carries out [`Followers::QueryStore`].
+    /// Applies an event, and carries out [`Followers::QueryStore`]. A forked child has no leads,
+    /// because the registry and its lock belong to the parent.
     fn apply(&self, id: u64, event: Event) -> Option<(ActiveLead, Effects)> {
+        if self.is_forked() {
+            return None;
+        }
         let (lead, effects) = self.registry.apply(id, event)?;
         if effects.followers == Followers::QueryStore {
             self.groups.pass_on(id, lead.as_seen());

@@ -43,9 +43,6 @@ impl LeadDriver {
     /// Drops many leads within one store timeout. Leads that aren't settled by then are settled in
     /// the background.
     pub fn drop_leads(&self, ids: impl IntoIterator<Item = u64>) {
-        if self.is_forked() {
-            return;
-        }
         let deadline = self.deadline();
         for id in ids {
             self.drop_lead(id, deadline.min(self.cleanup_deadline()));
