@@ -336,8 +336,9 @@ PIP = """
     cd / && python -c 'import onceflight; print("works", onceflight.library_version)' """
 
 # This installs the program as a user without a clone would. It fails if another package in the repository has a binary.
+# The build directory is new, because cargo would reuse the build of an earlier commit with the same version.
 GIT = """
-    CARGO_TARGET_DIR=$TARGET/git cargo install --debug --git "file://$PWD" --features cli --root $SCRATCH
+    CARGO_TARGET_DIR=$SCRATCH/target cargo install --debug --git "file://$PWD" --features cli --root $SCRATCH
     $SCRATCH/bin/onceflight --version"""
 
 PLATFORMS: Sequence[Stage] = [
