@@ -170,7 +170,8 @@ impl Backend for StoreBackend {
         let abandons = matches!(how, Settle::Abandon | Settle::AbandonWith(_));
         self.table.driver.settle(lead, how).inspect_err(|_| {
             if abandons {
-                // The store is unavailable, so the table retries the abandonment in the background.
+                // If the store is unavailable, the table retries the abandonment in the background.
+                // This call has no effect on a lead that is over, or in a forked child.
                 self.table.driver.drop_lead(lead, clock::instant_after(Duration::ZERO));
             }
         })
