@@ -118,23 +118,12 @@ mod tests {
 
     #[test]
     #[cfg(all(unix, not(miri)))]
-    #[allow(unsafe_code)] // The standard library can't fork.
     fn forked_child_does_not_wait_for_the_lock_of_its_parent() {
         let (table, log) = table_and_log();
         let _guard = log.keys.lock();
-        let mut status = 0;
-        // SAFETY: The child only allocates, which the C library supports after a fork, and calls a
-        // table that must not take any lock. It exits without returning to the test harness.
-        unsafe {
-            let child = libc::fork();
-            if child == 0 {
-                libc::alarm(60); // The signal ends a child that is deadlocked.
-                let kind = table.begin("k").err().map(|error| error.kind());
-                libc::_exit(i32::from(kind != Some(crate::ErrorKind::Forked)));
-            }
-            assert!(child > 0, "the fork failed");
-            assert_eq!(child, libc::waitpid(child, &raw mut status, 0));
-        }
-        assert_eq!(0, status, "the child didn't get `Forked`");
+        fork::run_in_child(|| {
+            let kind = table.begin("k").err().map(|error| error.kind());
+            assert_eq!(Some(crate::ErrorKind::Forked), kind);
+        });
     }
 }

@@ -23,6 +23,33 @@ pub(crate) fn register() -> u64 {
     generation()
 }
 
+/// Runs `work` in a forked child, and fails the test if the child panics, crashes or hangs. `work`
+/// must not use a lock that another test's thread may hold.
+#[cfg(all(test, unix, not(miri)))]
+#[allow(dead_code, reason = "some builds have no test that forks")]
+#[allow(unsafe_code)] // The standard library can't fork.
+pub(crate) fn run_in_child(work: impl FnOnce()) {
+    use std::os::unix::process::ExitStatusExt;
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    const HANG_TIMEOUT_SECONDS: u32 = 60;
+
+    let mut status = 0;
+    // SAFETY: The C library supports allocation after a fork, and the child exits without returning
+    // to the test harness. `status` is valid for writes.
+    unsafe {
+        let child = libc::fork();
+        if child == 0 {
+            libc::alarm(HANG_TIMEOUT_SECONDS);
+            libc::_exit(i32::from(catch_unwind(AssertUnwindSafe(work)).is_err()));
+        }
+        assert!(child > 0, "the fork failed");
+        assert_eq!(child, libc::waitpid(child, &raw mut status, 0));
+    }
+    let status = std::process::ExitStatus::from_raw(status);
+    assert!(status.success(), "the child failed: {status}");
+}
+
 #[cfg(unix)]
 #[allow(unsafe_code)] // The standard library has no fork handlers.
 mod watch {

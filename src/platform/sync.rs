@@ -314,39 +314,18 @@ impl Order {
 mod tests {
     use super::ByteMutex;
     use crate::platform::fork;
-    use std::os::unix::process::ExitStatusExt;
     use std::path::Path;
-    use std::process::ExitStatus;
     use std::sync::mpsc;
     use std::time::Duration;
-    use std::{fs, panic, thread};
-
-    const HANG_TIMEOUT_SECONDS: u32 = 60;
+    use std::{fs, thread};
 
     /// A child's threads must not park in the table of parked threads inherited from the parent.
     #[test]
     fn contended_lock_works_after_fork() {
         fork::register();
-        // SAFETY: The child uses no lock that another thread of its parent may hold, and exits
-        // without unwinding into the harness.
-        #[allow(unsafe_code)]
-        let forked = || unsafe {
-            match libc::fork() {
-                0 => {
-                    libc::alarm(HANG_TIMEOUT_SECONDS);
-                    // The child's threads reuse the stacks of the parent's threads.
-                    let rounds = || (0..10).for_each(|_| while_threads_wait(16, || ()));
-                    libc::_exit(i32::from(panic::catch_unwind(rounds).is_err()));
-                }
-                child => {
-                    let mut status = 0;
-                    assert_eq!(child, libc::waitpid(child, &raw mut status, 0));
-                    ExitStatus::from_raw(status)
-                }
-            }
-        };
-        let status = while_threads_wait(64, forked);
-        assert!(status.success(), "{status}");
+        // The child's threads reuse the stacks of the parent's threads.
+        let rounds = || (0..10).for_each(|_| while_threads_wait(16, || ()));
+        while_threads_wait(64, || fork::run_in_child(rounds));
     }
 
     /// Returns whether a thread is parked or is polling a lock. A polling thread is almost always

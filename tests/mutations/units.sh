@@ -37,7 +37,7 @@ mutate promoted-lease-not-watched table::table::tests::lease_timer_is_set_for_ea
 # Forks.
 mutate parked-among-the-parents-threads platform::sync::tests::contended_lock_works_after_fork src/platform/sync.rs \
     's/if fork::generation\(\) == 0 \{ self\.0\.lock\(\)/if true { self.0.lock()/'
-forked=idempotency::leases::driver::tests::forked_child_does_not_wait_for_the_registrys_lock
+forked=idempotency::leases::driver::tests::forked_child_does_not_lock_the_registry
 mutate child-changes-the-parents-lead $forked src/idempotency/leases/driver.rs \
     's/if self\.is_forked\(\)( \{\s*return None;\s*\}\s*let \(lead, effects\))/if false$1/'
 mutate child-reads-the-parents-leads $forked src/idempotency/table.rs 's/!self\.is_forked\(\) && (self\.driver\.registry)/$1/'

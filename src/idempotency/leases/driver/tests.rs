@@ -37,35 +37,18 @@ fn undelivered_takeover_does_not_count_as_an_attempt() {
 
 #[cfg(all(target_os = "linux", not(any(onceflight_shuttle, onceflight_tsan))))]
 #[test]
-fn forked_child_does_not_wait_for_the_registrys_lock() {
-    use std::panic::{AssertUnwindSafe, catch_unwind};
-
-    const HANG_TIMEOUT_SECONDS: u32 = 60;
-
+fn forked_child_does_not_lock_the_registry() {
     let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
     let (driver, id) = (&table.shared.driver, lead(&table).id);
     let key = driver.live(id).unwrap().key;
-    let in_child = || {
-        driver.queue_response(id, Response::new(200, b"child"), None);
-        driver.drop_lead(id, driver.deadline());
-        assert!(!table.shared.has_unrecorded(&key));
-    };
-    // SAFETY: The child takes no lock if the test passes, and exits without unwinding into the
-    // harness.
-    #[allow(unsafe_code)]
-    let child_succeeds = |_: &ActiveLead| unsafe {
-        match libc::fork() {
-            0 => {
-                libc::alarm(HANG_TIMEOUT_SECONDS);
-                libc::_exit(i32::from(catch_unwind(AssertUnwindSafe(in_child)).is_err()));
-            }
-            child => {
-                let mut status = 0;
-                assert_eq!(child, libc::waitpid(child, &raw mut status, 0));
-                status == 0
-            }
-        }
-    };
     // The registry is locked while it calls the filter, so the child inherits a held lock.
-    assert_eq!(driver.registry.ids(child_succeeds), [id], "the child hung or panicked");
+    let visited = driver.registry.ids(|_| {
+        fork::run_in_child(|| {
+            driver.queue_response(id, Response::new(200, b"child"), None);
+            driver.drop_lead(id, driver.deadline());
+            assert!(!table.shared.has_unrecorded(&key));
+        });
+        true
+    });
+    assert_eq!(visited, [id]);
 }
