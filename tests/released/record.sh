@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 here=$PWD/tests/released
-latest=82f168f
+latest=30fc792
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 python=$target/tools/bin/python
 packages=(--locked --package onceflight --package onceflight-c --all-features)
@@ -13,6 +13,7 @@ declare -A modules=(
     [5f91736]='program sessions tables views'
     [182a19c]='functions locks program'
     [82f168f]='credentials locks program'
+    [30fc792]='program readers'
 )
 
 # Each release has its own target directory, because its C library would overwrite the current one.
@@ -59,11 +60,11 @@ if [[ ${1:-interface} == interface ]]; then
 fi
 
 if [[ ${1:-data} == data ]]; then
-    for release in ${2:-d6d4f8b 5f91736 182a19c 82f168f}; do
+    for release in ${2:-d6d4f8b 5f91736 182a19c 82f168f 30fc792}; do
         # shellcheck disable=SC2086 # Each module is a separate word.
         write "$release" ${modules[$release]}
     done
     # The latest release must pass the checks that later versions have to pass.
     use_release $latest
-    scripts/servers.sh run "$python" -m unittest credentials functions locks program sessions tables views
+    scripts/servers.sh run "$python" -m unittest credentials functions locks program readers sessions tables views
 fi

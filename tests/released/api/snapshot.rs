@@ -732,6 +732,7 @@ fn client_Builder_mutation_ttl(this: onceflight::client::Builder, a1: std::time:
 fn client_Builder_stale_for(this: onceflight::client::Builder, a1: std::time::Duration) -> onceflight::client::Builder { <onceflight::client::Builder>::stale_for(this, a1) }
 fn client_Builder_renew_before(this: onceflight::client::Builder, a1: std::time::Duration) -> onceflight::client::Builder { <onceflight::client::Builder>::renew_before(this, a1) }
 fn client_Builder_wait(this: onceflight::client::Builder, a1: std::time::Duration) -> onceflight::client::Builder { <onceflight::client::Builder>::wait(this, a1) }
+fn client_Builder_log_wait_after(this: onceflight::client::Builder, a1: std::time::Duration) -> onceflight::client::Builder { <onceflight::client::Builder>::log_wait_after(this, a1) }
 fn client_Builder_max_body(this: onceflight::client::Builder, a1: usize, a2: usize) -> onceflight::client::Builder { <onceflight::client::Builder>::max_body(this, a1, a2) }
 fn client_Builder_ignore_header(this: onceflight::client::Builder, a1: http::HeaderName) -> onceflight::client::Builder { <onceflight::client::Builder>::ignore_header(this, a1) }
 fn client_Builder_profile(this: onceflight::client::Builder, a1: impl Into<String>, a2: onceflight::client::Options) -> onceflight::client::Builder { <onceflight::client::Builder>::profile(this, a1, a2) }
@@ -1011,6 +1012,7 @@ fn layers_BoxError_alias(it: *const onceflight::layers::BoxError) -> *const Box<
 fn layers_CoalesceLayer_new() -> onceflight::layers::CoalesceLayer { <onceflight::layers::CoalesceLayer>::new() }
 fn layers_CoalesceLayer_identity(this: onceflight::layers::CoalesceLayer, a1: onceflight::layers::Identity) -> onceflight::layers::CoalesceLayer { <onceflight::layers::CoalesceLayer>::identity(this, a1) }
 fn layers_CoalesceLayer_window(this: onceflight::layers::CoalesceLayer, a1: std::time::Duration) -> onceflight::layers::CoalesceLayer { <onceflight::layers::CoalesceLayer>::window(this, a1) }
+fn layers_CoalesceLayer_log_wait_after(this: onceflight::layers::CoalesceLayer, a1: std::time::Duration) -> onceflight::layers::CoalesceLayer { <onceflight::layers::CoalesceLayer>::log_wait_after(this, a1) }
 fn layers_CoalesceLayer_max_in_flight(this: onceflight::layers::CoalesceLayer, a1: usize) -> onceflight::layers::CoalesceLayer { <onceflight::layers::CoalesceLayer>::max_in_flight(this, a1) }
 fn layers_CoalesceLayer_max_body(this: onceflight::layers::CoalesceLayer, a1: usize) -> onceflight::layers::CoalesceLayer { <onceflight::layers::CoalesceLayer>::max_body(this, a1) }
 fn layers_CoalesceLayer_memory(this: onceflight::layers::CoalesceLayer, a1: onceflight::layers::Memory) -> onceflight::layers::CoalesceLayer { <onceflight::layers::CoalesceLayer>::memory(this, a1) }

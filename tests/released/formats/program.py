@@ -21,6 +21,7 @@ from fixtures import Sqlite
 PATIENCE = 120
 OUTPUT = r"printf 'out \377\n'; printf 'err\n' >&2; exit ${CODE:-9}"
 ADA, BOB = {"Authorization": "Bearer ada"}, {"Authorization": "Bearer bob"}
+API_KEY = {"X-API-Key": "ada"}
 SESSION = ["--caller-cookie", "sid"]
 MISSING_COMMAND = "/no/such/command"
 NOT_FOUND = 127
@@ -153,10 +154,18 @@ def write_failed_orders(store: Sqlite) -> None:
     connection.close()
 
 
+def write_orders_with_api_key(store: Sqlite) -> None:
+    with proxy(store, b"old") as old:
+        assert old.order(uuid(5), API_KEY) == old.order("10", API_KEY) == "201 old"
+        assert old.order(uuid(6), {**API_KEY, **ADA}) == old.order("11", {**API_KEY, **ADA}) == "201 old"
+
+
 def write(release: str) -> None:
     with closing(Sqlite()) as store:
         client_id = write_orders(store)
         write_failed_orders(store)
+        if release not in ("d6d4f8b", "5f91736", "182a19c", "82f168f"):
+            write_orders_with_api_key(store)
         store.save(f"{release}/proxy", client_id=client_id)
     if release != "d6d4f8b":  # It had no command `run`.
         with closing(Sqlite()) as store:
@@ -240,6 +249,10 @@ class JobsOf82f168f(JobsOf182a19c):
         self.assertEqual(self.job("--key", "restored")[:2], (7, b"out \xff\n"))
 
 
+class JobsOf30fc792(JobsOf82f168f):
+    fixture = "30fc792/jobs"
+
+
 class Orders(Case):
     fixture, has_notes = "5f91736/proxy", True
 
@@ -282,6 +295,17 @@ class OrdersOf182a19c(Orders):
 
 class OrdersOf82f168f(Orders):
     fixture = "82f168f/proxy"
+
+
+class OrdersOf30fc792(Orders):
+    fixture = "30fc792/proxy"
+
+    def test_order_with_an_api_key_is_replayed(self) -> None:
+        with proxy(self.store, b"new") as new:
+            for key in (uuid(5), "10"):
+                self.assertEqual(new.order(key, API_KEY), "201 old")
+            for key in (uuid(6), "11"):
+                self.assertEqual(new.order(key, {**API_KEY, **ADA}), "201 old")
 
 
 class OrdersOfD6d4f8b(Orders):

@@ -63,14 +63,9 @@ def flask_shop(url: str, label: str, after_work: Callable[[], object] = lambda: 
     engine.dispose()
 
 
-@contextmanager
-def django_shop(store: Sqlite, label: str) -> Iterator[Post]:
+def configure_django(store: Sqlite) -> None:
     import django
     from django.conf import settings
-    from django.db import connections
-    from django.http import HttpResponse
-    from django.test import Client, override_settings
-    from django.urls import path
 
     if not settings.configured:
         settings.configure(
@@ -82,6 +77,16 @@ def django_shop(store: Sqlite, label: str) -> Iterator[Post]:
         )
         django.setup()
     settings.DATABASES["default"]["NAME"] = store.path
+
+
+@contextmanager
+def django_shop(store: Sqlite, label: str) -> Iterator[Post]:
+    from django.db import connections
+    from django.http import HttpResponse
+    from django.test import Client, override_settings
+    from django.urls import path
+
+    configure_django(store)
     from onceflight.django import once
 
     @once
