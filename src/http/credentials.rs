@@ -10,6 +10,9 @@
 //! The mark isn't part of the record's name or fingerprint. Other credentials therefore find the
 //! same record, and never cause a second execution.
 //!
+//! The proxy has its own rules for cookies, so its mark covers only the credential headers: see
+//! [`MarkPolicy`].
+//!
 //! The mark is the last stored header. It is named `Idempotent-Replayed`, because all earlier
 //! releases overwrite that header in a replay, and so never send the digests to a client. Its value
 //! is [`PREFIX`], one of [`OUTCOMES`], and the digests, separated by spaces.
@@ -49,16 +52,47 @@ pub(crate) struct Credentials {
     cookies: BTreeSet<(Hash, Hash)>,
     /// `None` if the request has no credential header.
     headers: Option<Fingerprint>,
+    policy: MarkPolicy,
+}
+
+/// How a request uses credentials marks. With every policy, the request is checked against the mark
+/// of a response that it finds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MarkPolicy {
+    /// The request's response is marked with its cookies and credential headers.
+    CookiesAndHeaders,
+    /// The request's response is marked with its credential headers alone. The proxy uses this
+    /// policy if a request has such a header, but no [`IdentifiedCaller`].
+    ///
+    /// [`IdentifiedCaller`]: super::request::IdentifiedCaller
+    Headers,
+    /// The request's response isn't marked. The proxy uses this policy for all other requests. They
+    /// are still checked, because an anonymous or newly logged-in caller may find a marked response.
+    CheckOnly,
+}
+
+impl Credentials {
+    /// Returns whether a matching mark admits this caller even if its reader mark (`reader.rs`)
+    /// differs. The proxy's mark must not, because users who share an API key would then read each
+    /// other's responses.
+    pub(super) fn overrides_reader_mark(&self) -> bool {
+        self.policy == MarkPolicy::CookiesAndHeaders
+    }
 }
 
 impl Rules {
     /// Returns a request's credentials, or `None` if its principal or its server decides who may
     /// read the response.
     pub fn credentials(&self, received: &ReceivedRequest<'_>) -> Option<Credentials> {
-        // The proxy has its own rules for cookies. No other server supplies a `Caller` or a
-        // principal for anonymous callers.
+        // No server but the proxy supplies a `Caller` or a principal for anonymous callers.
         let is_proxy = received.caller.is_some() || !self.anonymous_principal.is_empty();
-        if is_proxy || received.checks_reader || !received.principal.is_empty() {
+        if is_proxy {
+            let headers = self.hash_headers(&received.credential_headers);
+            let needs_mark = headers.is_some() && !received.checks_reader;
+            let policy = if needs_mark { MarkPolicy::Headers } else { MarkPolicy::CheckOnly };
+            return Some(Credentials { cookies: BTreeSet::new(), headers, policy });
+        }
+        if received.checks_reader || !received.principal.is_empty() {
             return None;
         }
         let pairs = received.cookies.split(|&byte| byte == b';').map(cookies::split_pair);
@@ -66,26 +100,32 @@ impl Rules {
             .filter(|&(name, value)| cookies::may_identify_user(name, value))
             .map(|(name, value)| (self.hash(name), self.hash(value)))
             .collect();
-        Some(Credentials { cookies, headers: self.hash_headers(&received.credential_headers) })
+        let headers = self.hash_headers(&received.credential_headers);
+        Some(Credentials { cookies, headers, policy: MarkPolicy::CookiesAndHeaders })
     }
 
-    /// Returns the value of the mark for a response with these headers.
+    /// Returns the value of the mark for a response with these headers, or `None` if the response
+    /// isn't marked.
     pub(super) fn credentials_mark(
         &self,
         credentials: &Credentials,
         response: &[HeaderField<'_>],
         keep: Keep,
-    ) -> String {
+    ) -> Option<String> {
+        let updated = match credentials.policy {
+            MarkPolicy::CookiesAndHeaders => &self.after_response(credentials, response),
+            MarkPolicy::Headers => credentials,
+            MarkPolicy::CheckOnly => return None,
+        };
         let outcome = OUTCOMES.iter().find(|(known, ..)| *known == keep).map_or("", |row| row.1);
         let mark = format!("{PREFIX}{outcome} {}", self.digest(credentials));
-        let updated = self.after_response(credentials, response);
         // If a response deletes the last cookie, as a logout does, its client can no longer be
         // distinguished from a stranger.
         let is_anonymous = updated.cookies.is_empty() && updated.headers.is_none();
-        if is_anonymous || updated == *credentials {
-            return mark;
+        if is_anonymous || updated == credentials {
+            return Some(mark);
         }
-        format!("{mark} {}", self.digest(&updated))
+        Some(format!("{mark} {}", self.digest(updated)))
     }
 
     /// Returns the rejection for a request whose credentials don't match the response's mark.

@@ -66,6 +66,6 @@ mod server;
 
 pub use problem::Problem;
 #[cfg(feature = "tower")]
-pub use request::Caller;
+pub use request::{Caller, IdentifiedCaller};
 pub use rules::{Keep, Requirement};
 pub use server::{Builder, Execution, Idempotency, Keyed};

@@ -71,7 +71,8 @@ pub(crate) fn carried_out() -> Response {
 ///
 /// A reader mark covers the exact cookies, whereas a credentials mark (`credentials.rs`) allows
 /// some changes. If the response has a credentials mark, the substitute therefore contains the
-/// response. It counts as [`carried_out`] for everything except a replay that checks that mark.
+/// response. It counts as [`carried_out`] for everything except a replay in which that mark takes
+/// precedence.
 pub(crate) fn withhold(response: &Response) -> Response {
     let stored = record::read(response.status(), response.data());
     if !stored.is_ok_and(|stored| stored.credentials_mark().is_some()) {

@@ -114,10 +114,10 @@ pub mod internal {
     pub use super::body::is_endless;
     pub use super::fields::list;
     pub use super::preflight::{grant, preflight};
-    pub use crate::http::Caller;
     pub use crate::http::defaults::Defaults;
     use crate::http::headers;
     pub use crate::http::name::unique::is_random_uuid;
+    pub use crate::http::{Caller, IdentifiedCaller};
 
     /// Wraps a body unchanged, as a layer does when it forwards one.
     pub fn passed<B>(body: B) -> super::Body<B> {

@@ -59,7 +59,7 @@ mutate replay-keep test_35_an_application_decides outcome/settlement.rs 's/    K
 mutate replay-mark test_32 reply/mod.rs 's/add\(REPLAYED/add("x-mark"/'
 mutate replay-session test_principal_with_other_cookies reply/mod.rs 's/\&\& !is_first_client/\&\& false/'
 mutate replay-other-credentials test_each_credential_header credentials.rs 's/digest == own_digest/digest.len() == own_digest.len()/'
-mutate replay-new-cookies test_cookies_are_accepted credentials.rs 's/updated == \*credentials/true/'
+mutate replay-new-cookies test_cookies_are_accepted credentials.rs 's/updated == credentials/true/'
 mutate replay-after-logout test_deleting_the_last_cookie credentials.rs 's/if is_anonymous \|\|/if is_anonymous \&\& false ||/'
 mutate replay-grant test_a_replay_has_no_grant reply/mod.rs 's/\&\& !is_granted/\&\& false/'
 mutate replay-too-large test_45_a_response record.rs 's/Err\(Problem::ResponseNotKept\(status\)\)/Err(Problem::RecordCorrupt)/'

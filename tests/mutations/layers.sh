@@ -71,3 +71,7 @@ mutation late-from-the-start proxy backend::backend_timeout_restarts_for_each_re
     src/bin/onceflight/proxy/backend/connection.rs 's/(full timeout\.\s+)activity\.restart\(\);/$1if activity.since().is_none() { activity.restart() }/'
 mutation stream-crowded proxy connections::unread_http_2_upload_blocks_no_other_stream \
     src/bin/onceflight/server/http2.rs 's/STREAM_WINDOW: u32 = 1 << 20/STREAM_WINDOW: u32 = 64 << 20/'
+mutation shared-api-key proxy credentials::response_is_replayed_only_to_its_api_key src/http/credentials.rs \
+    's/let needs_mark = headers/let needs_mark = false && headers/'
+mutation shared-by-api-key proxy credentials::users_who_share_an_api_key_do_not_read_each_others_responses \
+    src/http/credentials.rs 's/self\.policy == MarkPolicy::CookiesAndHeaders/true/'

@@ -18,6 +18,7 @@ mod conformance;
 mod connections;
 mod cookies;
 mod cors;
+mod credentials;
 mod deployment;
 mod evict_all;
 mod forwarding;

@@ -18,8 +18,8 @@
 //! yet.
 //!
 //! Without a principal, the response also has a credentials mark, which takes precedence: see
-//! `../credentials.rs`. The reader mark can't take its place, because other releases must compute
-//! the same fingerprint.
+//! `../credentials.rs`. In the proxy, both marks must match. The reader mark can't take the place
+//! of the credentials mark, because other releases must compute the same fingerprint.
 
 use super::OwnName;
 use crate::fingerprint::Fingerprint;

@@ -127,7 +127,7 @@ impl Rules {
         let mark = mark.as_ref().map(|mark| (CLIENT_HEADER.as_bytes(), mark.as_bytes()));
         let credentials = response.request.and_then(|request| request.credentials.as_ref());
         let readers =
-            credentials.map(|initial| self.credentials_mark(initial, response.headers, keep));
+            credentials.and_then(|initial| self.credentials_mark(initial, response.headers, keep));
         let readers = readers.as_ref().map(|value| (REPLAYED.as_bytes(), value.as_bytes()));
         let names: Vec<_> = trailers.iter().map(|it| [TRAILER.as_bytes(), it.0].concat()).collect();
         let trailers = names.iter().zip(trailers).map(|(name, &(_, value))| (&name[..], value));

@@ -49,7 +49,8 @@ impl Rules {
         method: &Method,
         (status, data): (i32, &'k [u8]),
     ) -> Reply<'k> {
-        let withheld = credentials.and_then(|_| open_withheld(data));
+        let may_open = credentials.is_some_and(Credentials::overrides_reader_mark);
+        let withheld = open_withheld(data).filter(|_| may_open);
         let (status, data) = withheld.unwrap_or((status, data));
         let stored = match record::read(status, data) {
             Ok(stored) if stored.is_undecided() => {

@@ -79,6 +79,11 @@ impl Caller {
     }
 }
 
+/// A request extension by which the proxy declares that its scope header or its named login cookie
+/// identifies the caller. The response then needs no credentials mark.
+#[derive(Clone, Copy, Debug)]
+pub struct IdentifiedCaller;
+
 /// The parts of a request that are still needed after the application has consumed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RequestSummary {
@@ -219,7 +224,7 @@ impl Rules {
                 .map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()))
                 .filter(|(name, _)| is_credential_header(name))
                 .collect(),
-            checks_reader: false,
+            checks_reader: request.extensions().get::<IdentifiedCaller>().is_some(),
             content_type: match custom_payload {
                 Some(_) => None,
                 None => Some(header(CONTENT_TYPE).unwrap_or_default()),

@@ -152,7 +152,7 @@ impl Builder {
     }
 
     /// Sets the principal of an anonymous caller, which is empty by default. This is for the
-    /// `onceflight` proxy, whose own cookie rules then replace the credentials mark.
+    /// `onceflight` proxy, whose credentials marks then ignore cookies.
     #[doc(hidden)]
     pub fn nobody(self, principal: Vec<u8>) -> Self {
         self.with(|rules| rules.anonymous_principal = principal)

@@ -307,6 +307,14 @@ class OrdersOf30fc792(Orders):
             for key in (uuid(6), "11"):
                 self.assertEqual(new.order(key, {**API_KEY, **ADA}), "201 old")
 
+    def test_order_without_a_credentials_mark_is_not_executed_for_other_callers(self) -> None:
+        """That release stored nothing about the API key, so its record can't tell these callers from the first."""
+        with proxy(self.store, b"new") as new:
+            for key in (uuid(5), "10"):
+                for caller in ({"X-API-Key": "bob"}, {}):
+                    self.assertEqual(new.order(key, caller), "201 old")
+            self.assertEqual(new.order(uuid(5), {**API_KEY, "Cookie": "sid=bob"}), "409 carried-out")
+
 
 class OrdersOfD6d4f8b(Orders):
     """That release stored a UUID under its caller's name, like any other key, and wrote no notes."""

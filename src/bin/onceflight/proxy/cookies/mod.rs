@@ -24,6 +24,10 @@
 //! The client ID or session in rows 3 and 4 is the key's *owner*. A retry is also looked up under
 //! its client's earlier owners (`client_id.rs`).
 //!
+//! A request may have a credential header such as `X-API-Key`, but neither a principal nor the
+//! cookie that `--caller-cookie` names. Its response then also requires the same credential headers,
+//! and any other client that finds it gets 409 `carried-out` (`src/http/credentials.rs`).
+//!
 //! This module passes the session and the owner to the layers as a `Caller`, and `setup.rs`
 //! provides the principal. `src/http/name/` then derives the record key. With `--old-names`, no key
 //! is unique and owners are ignored. With `--scope-header Cookie`, all cookies form the principal,
@@ -41,7 +45,7 @@ use std::time::Duration;
 use http::header::{COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri};
 use onceflight::layers::Identity;
-use onceflight::layers::internal::{Caller, is_random_uuid};
+use onceflight::layers::internal::{Caller, IdentifiedCaller, is_random_uuid};
 use onceflight::store::Store;
 use onceflight::{DedupTable, Fingerprint};
 
@@ -115,8 +119,8 @@ impl CallerCookies {
         }
     }
 
-    /// Inspects a request, and attaches its `Caller` if it has a key. Returns `None` if cookies do
-    /// not identify the caller.
+    /// Inspects a request, and attaches its caller's identity if it has a key. Returns `None` if
+    /// cookies do not identify the caller.
     pub fn on_request<B>(
         &self,
         request: &mut Request<B>,
@@ -124,6 +128,9 @@ impl CallerCookies {
         id_cookies: Option<HeaderValue>,
         has_key: bool,
     ) -> Option<SeenRequest> {
+        if has_key && self.is_identified(request.headers()) {
+            request.extensions_mut().insert(IdentifiedCaller);
+        }
         let headers = request.headers();
         if !self.can_have_session(headers) {
             return None;
@@ -179,6 +186,16 @@ impl CallerCookies {
     fn can_have_session(&self, headers: &HeaderMap) -> bool {
         self.scope_header != COOKIE
             && (self.caller_cookie.is_some() || !headers.contains_key(&self.scope_header))
+    }
+
+    /// Returns whether the request has a principal, or the cookie that `--caller-cookie` names. Any
+    /// other cookie may be the same for all callers, as a load balancer's is.
+    fn is_identified(&self, headers: &HeaderMap) -> bool {
+        let has_principal = headers.get(&self.scope_header).is_some_and(|value| !value.is_empty());
+        let is_login =
+            |(name, value): &(&[u8], &[u8])| self.is_session_cookie(name) && !value.is_empty();
+        has_principal
+            || self.caller_cookie.is_some() && pairs(headers.get(COOKIE)).iter().any(is_login)
     }
 
     fn is_session_cookie(&self, name: &[u8]) -> bool {
