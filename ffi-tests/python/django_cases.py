@@ -11,6 +11,7 @@ from functools import wraps
 from pathlib import Path
 from unittest import mock, skipIf, skipUnless
 
+import django_api
 import django_site
 import django_views
 import once_cases
@@ -768,6 +769,10 @@ class RestFramework(Orders, TestCase):
             self.assertEqual(self.order("/api/orders/", "k1", name).status_code, 201)
         self.assert_order_count(2)
         self.assertEqual(self.client.post("/api/orders/").status_code, 400)
+
+
+class Authentication(django_api.Authentication, TestCase):
+    pass
 
 
 class Settings(SimpleTestCase):

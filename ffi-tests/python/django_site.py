@@ -3,6 +3,7 @@
 import gc
 import os
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples" / "django_shop"))
@@ -16,6 +17,9 @@ DEBUG = False
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
 # Creating Django's own tables directly is faster than running their migrations.
 MIGRATION_MODULES = dict.fromkeys(("admin", "auth", "contenttypes", "sessions")) if "pytest" in sys.modules else {}
+if "pytest" in sys.modules and find_spec("oauth2_provider"):  # Only the nightly tests have this package.
+    INSTALLED_APPS = [*INSTALLED_APPS, "oauth2_provider"]
+    MIGRATION_MODULES["oauth2_provider"] = None
 LOGIN_URL = "/admin/login/"
 LOGGING = {
     "version": 1,

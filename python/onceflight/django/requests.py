@@ -25,6 +25,8 @@ from .conf import options
 from .decorators import name_of
 from .users import user_id_of
 
+AUTHENTICATION_ATTRIBUTES = ("user", "auth")
+
 
 def name_request(
     request: HttpRequest, view: Callable[..., Any], policy: Policy, names: Any, lock: Optional[str]
@@ -134,7 +136,14 @@ def _user_of_rest_framework(request: HttpRequest, view: Callable[..., Any]) -> A
         return None
     instance = view_class(**getattr(view, "initkwargs", {}))  # type: ignore[misc]
     instance.action_map, instance.args, instance.kwargs = getattr(view, "actions", None), (), {}
+    # REST framework writes its result to Django's request, where SessionAuthentication would take it for a login.
+    attributes = vars(request)
+    original = {name: attributes[name] for name in AUTHENTICATION_ATTRIBUTES if name in attributes}
     try:
         return instance.initialize_request(request).user
     except Exception:  # Authentication has failed, which the view itself will report.
         return None
+    finally:
+        for name in AUTHENTICATION_ATTRIBUTES:
+            attributes.pop(name, None)
+        attributes.update(original)
