@@ -2051,7 +2051,8 @@ int32_t onceflight_sessions_start_clock(const onceflight_sessions *sessions);
 /// Returns the timestamp for the next entry that this leader proposes.
 ///
 /// The result is the log's last timestamp plus the time that has elapsed since
-/// onceflight_sessions_start_clock, so a wrong wall clock cannot expire sessions.
+/// onceflight_sessions_start_clock, so a wrong wall clock cannot expire sessions. If the log
+/// overtakes the clock, the clock continues from the log's time.
 int32_t onceflight_sessions_clock(const onceflight_sessions *sessions, uint64_t *now_ms);
 
 /// Changes each limit whose field in `limits` is not ONCEFLIGHT_DEFAULT. `refuse_when_full` can

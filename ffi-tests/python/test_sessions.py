@@ -1,8 +1,10 @@
 """The package: Sessions."""
 
+import copy
 import gc
 import math
 import os
+import pickle
 import sqlite3
 import threading
 import unittest
@@ -313,6 +315,45 @@ class Life(unittest.TestCase):
         sessions.expire(7 * hour)
         sessions.start_clock()
         self.assertTrue(7 * hour <= sessions.clock() < 8 * hour)
+
+    def test_the_clock_continues_after_the_log_overtakes_it(self):
+        sessions = Sessions()
+        day = 86_400_000
+        sessions.start_clock()
+        sessions.expire(day)
+        self.assertGreaterEqual(sessions.clock(), day)
+        until(lambda: sessions.clock() > day)
+
+    def test_pickle_and_deepcopy_make_independent_replicas(self):
+        sessions = Sessions(window=3)
+        incarnation = sessions.register("a", "n", now_ms=1)
+        sessions.apply("a", incarnation, 1, replies(7, b"first"), now_ms=2)
+        protocols = range(pickle.HIGHEST_PROTOCOL + 1)
+        replicas = [pickle.loads(pickle.dumps(sessions, protocol)) for protocol in protocols]
+        for replica in [*replicas, copy.deepcopy(sessions)]:
+            self.assertEqual(replica.snapshot(), sessions.snapshot())
+            retry = replica.apply("a", incarnation, 1, replies(0, b"second"), now_ms=3)
+            self.assertEqual(retry, (7, b"first", True))
+            replica.register("b", "n", now_ms=4)
+            self.assertEqual((len(sessions), len(replica)), (1, 2))
+
+    def test_a_copy_keeps_the_subclass_and_its_attributes(self):
+        class Named(Sessions):
+            def __init__(self, name):
+                super().__init__()
+                self.name = name
+
+        replica = copy.deepcopy(Named("accounts"))
+        self.assertEqual((type(replica), replica.name), (Named, "accounts"))
+
+    def test_a_shallow_copy_shares_the_table(self):
+        sessions = Sessions()
+        copy.copy(sessions).register("a", "n", now_ms=0)
+        self.assertEqual(len(sessions), 1)
+
+    def test_a_forked_child_is_told_to_take_the_snapshot_earlier(self):
+        sessions = Sessions()
+        self.assertRegex(in_child(lambda: pickle.dumps(sessions)), "^Forked: .*take the snapshot before the fork")
 
     def test_memory_is_given_back(self):
         def resident():

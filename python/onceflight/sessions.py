@@ -75,6 +75,8 @@ class Sessions:
 
     Threads may share it. Between a ``begin`` that leads and its ``record``, all that changes the table, and
     ``snapshot``, waits in other threads, and is refused with ``InvalidArgument`` in the thread that has begun.
+
+    ``pickle`` and ``copy.deepcopy`` copy the table through its ``snapshot``, which a forked child cannot take.
     """
 
     SEQUENTIAL: ClassVar[int] = FOREVER
@@ -353,6 +355,17 @@ class Sessions:
         found = SessionStatsStruct(ctypes.sizeof(SessionStatsStruct))
         check(quick.sessions_stats(self._at, byref(found)))
         return SessionStats(found.sessions, found.response_bytes, found.now_ms)
+
+    def __reduce__(self) -> Tuple[object, ...]:
+        # The remaining attributes belong to a subclass or to the application.
+        attributes = {name: value for name, value in vars(self).items() if name not in ("_handle", "_turn")}
+        return type(self).restore, (self.snapshot(),), attributes or None
+
+    def __copy__(self) -> Sessions:
+        """Returns another reference to the same table. Without this method, ``copy`` would use ``__reduce__``."""
+        shallow = type(self).__new__(type(self))
+        vars(shallow).update(vars(self))
+        return shallow
 
     def __len__(self) -> int:
         return self.stats().sessions

@@ -37,4 +37,12 @@ impl ClusterClock {
         let elapsed = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.log_ms.saturating_add(elapsed)
     }
+
+    /// Restarts the clock at `log_ms` if the log has overtaken it. That happens when a node applies
+    /// old entries after a restart, and log time would then stand still until the clock caught up.
+    pub(crate) fn advance_to(&mut self, log_ms: u64) {
+        if self.now_ms() < log_ms {
+            *self = Self::start(log_ms);
+        }
+    }
 }

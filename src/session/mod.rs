@@ -6,9 +6,9 @@
 //! leader can answer a retry with the original reply. The method comes from the Raft dissertation
 //! (Ongaro, 2014, section 6.3), with the acknowledgements of RIFL (Lee et al., 2015).
 //!
-//! Start with [`SessionTable`]. [`Node`] connects it to the threads that serve clients. For a
-//! single machine without a log, use `DurableSessions` (feature `sqlite`). The guide is
-//! `docs/sessions.md`.
+//! Start with [`SessionTable`]. If your Raft library does not return an entry's result to its
+//! proposer, [`Node`] does that. For a single machine without a log, use `DurableSessions` (feature
+//! `sqlite`). The guide is `docs/sessions.md`.
 //!
 //! | Session | `begin` | `register` | `unregister` |
 //! |-|-|-|-|
@@ -52,6 +52,7 @@ pub(crate) mod save;
 mod snapshot;
 #[cfg(feature = "sqlite")]
 mod sqlite;
+mod wait;
 
 use std::fmt;
 

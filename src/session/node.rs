@@ -20,15 +20,17 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread::{self, ThreadId};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::save::SavedRows;
+use super::wait::receive;
 use super::{
     Applied, Builder, ClusterClock, Save, SessionBegin, SessionRequest, SessionTable, Snapshot,
 };
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock::{self, Timestamp};
 use crate::platform::sync::{AtomicBool, Mutex};
 use crate::response::Response;
 use crate::table::{Begin, DedupTable};
@@ -38,6 +40,9 @@ use crate::table::{Begin, DedupTable};
 /// Threads that serve clients call [`submit`](Self::submit). On every node, the thread that applies
 /// the log calls [`apply`](Self::apply) for each entry. Call [`step_down`](Self::step_down) when
 /// this node loses leadership. All methods may be called from any thread.
+///
+/// A call that blocks a worker of a multi-threaded tokio runtime first moves the worker's other
+/// tasks to another thread. On a current-thread runtime, use `spawn_blocking`.
 ///
 /// ```
 /// use std::sync::mpsc;
@@ -92,6 +97,11 @@ impl Sessions {
     fn new(table: SessionTable) -> Self {
         let clock = ClusterClock::start(table.now_ms());
         Self { table, executing: None, snapshot_waiters: Vec::new(), clock }
+    }
+
+    /// Keeps the clock from lagging behind the log.
+    fn advance_clock(&mut self) {
+        self.clock.advance_to(self.table.now_ms());
     }
 
     /// Finishes the current entry. Waiting callers get their snapshots here, under the lock, so
@@ -193,12 +203,12 @@ impl Node {
         if let Some(outcome) = cached_outcome() {
             return Ok(outcome?);
         }
-        let deadline = Instant::now().checked_add(timeout);
+        let deadline = clock::from_now(timeout);
         let mut request = self.flights.request(flight).timeout(timeout);
         if let Some(digest) = digest {
             request = request.fingerprint(digest);
         }
-        let lead = match request.begin().map_err(map_join_error)? {
+        let lead = match request.begin().map_err(|error| self.map_join_error(error))? {
             Begin::Lead(lead) => lead,
             Begin::Shared(outcome) | Begin::Replayed(outcome) => return Ok(outcome?),
             Begin::Bypass => unreachable!("session flights are never declined"),
@@ -220,7 +230,7 @@ impl Node {
             // Cancelling lets the next waiting caller propose the entry, or removes the flight if
             // no caller is waiting.
             lead.cancel()?;
-            return Err(timed_out().into());
+            return Err(self.timed_out().into());
         };
         self.proposals.lock().remove(entry);
         lead.complete(outcome.clone()).map_err(Error::from)?;
@@ -232,13 +242,9 @@ impl Node {
         &self,
         entry: &[u8],
         applied: &Receiver<ApplyOutcome>,
-        deadline: Option<Instant>,
+        deadline: Timestamp,
     ) -> Option<ApplyOutcome> {
-        let output = match deadline {
-            Some(deadline) => applied.recv_deadline(deadline),
-            None => applied.recv().map_err(RecvTimeoutError::from),
-        };
-        match output {
+        match receive(applied, deadline) {
             Ok(outcome) => Some(outcome),
             Err(RecvTimeoutError::Disconnected) => Some(Err(leadership_lost())),
             // If another thread has already removed the proposal, it is about to send the outcome
@@ -250,9 +256,29 @@ impl Node {
         }
     }
 
+    /// Translates an error from joining a flight into the equivalent session error.
+    fn map_join_error(&self, error: Error) -> Error {
+        match error.kind() {
+            ErrorKind::Mismatch => ErrorKind::Conflict.into(),
+            ErrorKind::Timeout => self.timed_out(),
+            _ => error,
+        }
+    }
+
+    fn timed_out(&self) -> Error {
+        let detail = if self.is_behind() {
+            "this node is still catching up, and the request may be executed; send it again with \
+            the same number; if this persists, the server has not called caught_up"
+        } else {
+            "the request wasn't applied in time, but may still be; send it again with the same \
+            number"
+        };
+        Error::new(ErrorKind::Timeout, detail)
+    }
+
     /// Applies a log entry as [`SessionTable::apply`] does, and passes the response to the callers
     /// waiting for it on this node. Call this on every node, for one entry at a time. No lock is
-    /// held while `execute` runs.
+    /// held while `execute` runs. If `execute` panics, call [`abandon`](Self::abandon).
     ///
     /// # Errors
     /// Any error from [`SessionTable::apply`].
@@ -299,6 +325,21 @@ impl Node {
                 Ok(Applied { response: response?, replayed: false })
             }
         }
+    }
+
+    /// Ends a request whose execution has panicked, as [`SessionTable::abandon`] does. Call this on
+    /// every node, before the next entry.
+    ///
+    /// # Errors
+    /// [`Invalid`](ErrorKind::Invalid): this request is not in progress, or is still being
+    /// executed.
+    pub fn abandon(&self, request: &SessionRequest<'_>) -> Result<(), Error> {
+        let mut sessions = self.sessions.lock();
+        if sessions.executing.is_some() {
+            let detail = "a request is still being executed; call abandon only after a panic";
+            return Err(Error::new(ErrorKind::Invalid, detail));
+        }
+        sessions.table.abandon(request)
     }
 
     /// Applies a registration as [`SessionTable::register`] does, and passes the incarnation to the
@@ -362,14 +403,12 @@ impl Node {
     }
 
     /// Reports that the node has applied every entry that was committed when it became the leader.
-    /// A Raft leader starts its term with an empty entry; call this from the thread that applies
-    /// the log, after that entry and before the next.
+    /// Append an entry of your own after [`catching_up`](Self::catching_up), and call this from the
+    /// thread that applies the log, after that entry and before the next. Do not wait for the first
+    /// entry of the term, because a restarted leader may resume its term without one.
     pub fn caught_up(&self) {
         self.behind.store(false, SeqCst);
-        let mut sessions = self.sessions.lock();
-        if sessions.table.now_ms() > sessions.clock.now_ms() {
-            sessions.clock = ClusterClock::start(sessions.table.now_ms());
-        }
+        self.sessions.lock().advance_clock();
     }
 
     fn is_behind(&self) -> bool {
@@ -458,7 +497,7 @@ impl Node {
             frozen
         };
         // `end_entry` sends a snapshot to every waiting caller.
-        frozen.recv().unwrap_or_else(|_| Err(super::errors::request_in_progress()))
+        receive(&frozen, clock::NEVER).unwrap_or_else(|_| Err(super::errors::request_in_progress()))
     }
 
     /// Saves the changed rows as [`SessionTable::save`] does. Call this from the thread that
@@ -486,8 +525,9 @@ impl Node {
     /// Returns the timestamp for this leader's next entry: the last timestamp in the log plus the
     /// time elapsed since [`catching_up`](Self::catching_up). See [`ClusterClock`].
     pub fn now_ms(&self) -> u64 {
-        let sessions = self.sessions.lock();
-        sessions.clock.now_ms().max(sessions.table.now_ms())
+        let mut sessions = self.sessions.lock();
+        sessions.advance_clock();
+        sessions.clock.now_ms()
     }
 
     /// Replaces the table with one that was restored from the leader's snapshot, and returns the
@@ -545,21 +585,6 @@ fn entry_key(request: &SessionRequest<'_>) -> Vec<u8> {
     }
     entry.push(request.digest.is_some().into());
     entry
-}
-
-/// Translates an error from joining a flight into the equivalent session error.
-fn map_join_error(error: Error) -> Error {
-    match error.kind() {
-        ErrorKind::Mismatch => ErrorKind::Conflict.into(),
-        ErrorKind::Timeout => timed_out(),
-        _ => error,
-    }
-}
-
-fn timed_out() -> Error {
-    let detail =
-        "the request wasn't applied in time, but may still be; send it again with the same number";
-    Error::new(ErrorKind::Timeout, detail)
 }
 
 fn leadership_lost() -> Error {

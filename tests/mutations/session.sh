@@ -142,6 +142,12 @@ mutate node-step-down-wakes-no-caller node::step_down_fails_waiting_callers node
 mutate node-everybody-proposes node::duplicates_in_flight_join node.rs \
     's/(let mut request = self\.flights\.request\()flight/let own = [flight, format!("{:?}", std::thread::current().id()).as_bytes()].concat();\n$1\&own/'
 mutate node-refusal-is-final node::next_caller_proposes_after_failed_proposal node.rs 's/lead\.cancel\(\)\?;/std::mem::forget(lead);/'
+mutate node-stalls-tokio node_on_tokio::submit_lets_a_task_apply_the_log wait.rs \
+    's/runtime::block\(deadline, \|\| None, sleep\);/sleep(deadline);/'
+mutate node-abandons-running node::running_execution_cannot_be_abandoned node.rs \
+    's/if sessions\.executing\.is_some\(\) \{/if false {/'
+mutate node-clock-stands-still node::leader_clock_continues_after_log_overtakes_it clock.rs \
+    's/\*self = Self::start\(log_ms\);/let _ = log_ms;/'
 
 mutate durable-refusal-counts sqlite::failed_request_is_rolled_back sqlite.rs \
     's/let change = cached_change\.take\(\);/let change = *cached_change;/'

@@ -13,6 +13,8 @@ mod implicit;
 mod limits;
 mod model;
 mod node;
+#[cfg(feature = "tokio")]
+mod node_on_tokio;
 mod open_request;
 mod peers;
 #[cfg(feature = "postgres")]

@@ -16,6 +16,7 @@ use onceflight::ErrorKind::{
 };
 use onceflight::session::{Node, SessionRequest};
 use onceflight::{Error, ErrorKind, Response, SessionTable};
+use test_support::polling::wait_until;
 
 use crate::rows::Rows;
 use crate::support::{A, Calls, kind, table, with};
@@ -284,6 +285,53 @@ fn panicking_entry_fails_waiters_with_unknown() {
         catch_unwind(AssertUnwindSafe(panics)).unwrap_err();
         assert_eq!(Err(Unknown), join_result(caller));
     });
+}
+
+#[test]
+fn abandoned_request_is_not_repeated_and_unblocks_the_log() {
+    let node = Node::new(table());
+    let panics = || node.apply(&request(1), 0, || -> (i32, &str) { panic!("half changed") });
+    catch_unwind(AssertUnwindSafe(panics)).unwrap_err();
+    assert_eq!(ErrorKind::Invalid, kind(node.abandon(&request(2))));
+    node.abandon(&request(1)).unwrap();
+    assert_eq!(TooLarge, kind(node.submit(&request(1), TIMEOUT, never)));
+    assert_eq!(Err(TooLarge), apply(&node, &request(1), "twice"));
+    assert_eq!(Ok(true), apply(&node, &request(2), "two"));
+    node.freeze().unwrap();
+}
+
+#[test]
+fn running_execution_cannot_be_abandoned() {
+    let node = Node::new(table());
+    let applied = node.apply(&request(1), 0, || {
+        assert_eq!(ErrorKind::Invalid, kind(node.abandon(&request(1))));
+        (0, "one")
+    });
+    assert_eq!(b"one", applied.unwrap().response.data());
+}
+
+#[test]
+fn timeout_names_caught_up_only_while_catching_up() {
+    let node = Node::new(table());
+    // The follower submits from within `propose`, so that the flight is certain to exist.
+    let names_caught_up = || {
+        let mut follower = None;
+        let proposer = node.submit(&request(1), Duration::ZERO, || {
+            follower = scope(|scope| {
+                scope.spawn(|| node.submit(&request(1), Duration::ZERO, never)).join().ok()
+            });
+            Ok::<(), Error>(())
+        });
+        [proposer, follower.unwrap()].map(|result| {
+            let error = result.unwrap_err();
+            assert_eq!(Timeout, error.kind());
+            error.to_string().contains("caught_up")
+        })
+    };
+    node.catching_up();
+    assert_eq!([true, true], names_caught_up());
+    node.caught_up();
+    assert_eq!([false, false], names_caught_up());
 }
 
 /// The first entry may have been lost, so the next caller proposes it again. The table prevents a
@@ -642,4 +690,15 @@ fn leader_clock_continues_from_log_time() {
     assert!((7 * an_hour..8 * an_hour).contains(&node.now_ms()));
     node.install(table());
     assert!(node.now_ms() < an_hour);
+}
+
+/// A restarted leader applies old entries after its clock has started.
+#[test]
+fn leader_clock_continues_after_log_overtakes_it() {
+    let node = Node::new(table());
+    let a_day = 86_400_000;
+    node.catching_up();
+    node.expire(a_day).unwrap();
+    assert!(node.now_ms() >= a_day);
+    wait_until("the clock to advance", || node.now_ms() > a_day);
 }

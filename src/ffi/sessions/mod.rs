@@ -15,7 +15,9 @@ pub use requests::*;
 pub use rows::*;
 
 use self::limits::{DEFAULTS, override_limits};
-use super::code::{CallFailure, ONCEFLIGHT_E_TOO_LARGE, ONCEFLIGHT_OK, entry, prepare_process};
+use super::code::{
+    CallFailure, ONCEFLIGHT_E_FORKED, ONCEFLIGHT_E_TOO_LARGE, ONCEFLIGHT_OK, entry, prepare_process,
+};
 use super::key::bytes;
 use super::out::Out;
 use super::request::{OutFields, Versioned, read};
@@ -99,7 +101,8 @@ pub unsafe extern "C" fn onceflight_sessions_start_clock(
 /// Returns the timestamp for the next entry that this leader proposes.
 ///
 /// The result is the log's last timestamp plus the time that has elapsed since
-/// onceflight_sessions_start_clock, so a wrong wall clock cannot expire sessions.
+/// onceflight_sessions_start_clock, so a wrong wall clock cannot expire sessions. If the log
+/// overtakes the clock, the clock continues from the log's time.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_clock(
     sessions: *const onceflight_sessions,
@@ -109,7 +112,9 @@ pub unsafe extern "C" fn onceflight_sessions_clock(
         // SAFETY: the caller's pointers are valid during this call.
         let (out, log_ms, sessions) =
             unsafe { (Out::reset(now_ms, 0, "now_ms")?, lock(sessions)?.now_ms(), &*sessions) };
-        out.put(sessions.clock.lock().now_ms().max(log_ms));
+        let mut clock = sessions.clock.lock();
+        clock.advance_to(log_ms);
+        out.put(clock.now_ms());
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -229,7 +234,9 @@ unsafe fn lock<'a>(
     // SAFETY: the caller upholds this function's safety contract.
     let sessions = unsafe { sessions.as_ref() }.ok_or_else(|| CallFailure::null("sessions"))?;
     if sessions.is_forked() {
-        return Err(CallFailure::from(ErrorKind::Forked));
+        let detail = "this session table was created by the parent process; take the snapshot \
+            before the fork, and restore it if the child needs the table";
+        return Err(CallFailure::new(ONCEFLIGHT_E_FORKED, detail));
     }
     Ok(sessions.table.lock())
 }
