@@ -9,6 +9,7 @@
 #
 # Each action is synchronous and idempotent.
 set -euo pipefail
+PATH=$PATH:/usr/sbin # Debian installs mariadbd there, and only root has it on the PATH.
 dir=$(cd "$(dirname "$0")" && pwd)
 link=$(basename "$0")
 name=${link%.*} action=${link##*.}

@@ -15,6 +15,7 @@
 # ONCEFLIGHT_TEST_SERVERS          The directory with NAME.start, .stop, .kill, .freeze and .thaw (see server.sh). NAME
 #                                  is postgres, mysql, redis, redis-cluster-1 to -3, memcached-1 or memcached-2.
 set -euo pipefail
+PATH=$PATH:/usr/sbin # Debian installs mariadbd there, and only root has it on the PATH.
 scripts=$(cd "$(dirname "$0")" && pwd)
 kinds=(postgres mysql redis redis-cluster memcached)
 dir='' command='' # The directory and the process group that `finish` cleans up.
