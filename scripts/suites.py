@@ -51,10 +51,16 @@ LINTED = {"RUSTC_WORKSPACE_WRAPPER": "clippy-driver", "CARGO_INCREMENTAL": "0", 
 # The tests use unoptimised programs and C libraries. `make lib` builds the libraries that users get.
 PACKAGES = "--package onceflight --package onceflight-c"
 BUILD = Step("build", f"cargo build --locked {PACKAGES} --all-features --lib --bins --examples --tests", LINTED)
+# Each version of Rust has other lints, so only the one that the hosted workflow pins has to be free of warnings.
+(PINNED_RUST,) = re.findall(r"image: rust:([\d.]+)", (ROOT / ".github/workflows/ci.yml").read_text())
+WARNINGS_FAIL = f"[[ ${{CI:-}} || $(rustc --version) == 'rustc {PINNED_RUST} '* ]]"
 # Cargo replays the warnings of an up-to-date build.
 WARNINGS = f"""
     {BUILD.command} --color never 2>&1 | tee $SCRATCH/output
-    ! grep -q ^warning $SCRATCH/output"""
+    if grep -q ^warning $SCRATCH/output; then
+        if {WARNINGS_FAIL}; then false; fi
+        echo "clippy SKIPPED: warnings fail the suite only with Rust {PINNED_RUST}, or if CI is set"
+    fi"""
 
 CONTRACT = "tests/contract/run.py --lib-dir $TARGET/debug"
 # The scenarios run over the network stores and against the previous release. Random scenarios compare the releases.
@@ -144,7 +150,7 @@ def planted_fault(fault: str, message: str, sanitizer: str) -> Step:
     """Returns a step that checks that a sanitizer is active, by requiring it to report a deliberate fault."""
     command = f"""
         rustc +nightly --edition 2024 -g {sanitizer} --target {HOST} -o $SCRATCH/faults scripts/planted_faults.rs
-        ! $SCRATCH/faults {fault} >$SCRATCH/output 2>&1
+        if $SCRATCH/faults {fault} >$SCRATCH/output 2>&1; then false; fi
         grep '{message}' $SCRATCH/output"""
     return Step(f"planted-{fault}", command)
 
@@ -191,15 +197,6 @@ TSAN_C = sanitized(
 )
 # The bounds were recorded for x86-64.
 COST = Step("cost", "scripts/cost.sh", need='test "$(uname -m)" = x86_64')
-
-# This step checks ratios to peers, which depend far less on the machine than absolute times do.
-RATIOS = Step(
-    "ratios",
-    """
-    bench/lang/run.sh --lib-dir $TARGET/release --guard
-    cd bench
-    CARGO_TARGET_DIR=$TARGET/bench cargo run --locked --release --example bench -- guard""",
-)
 
 SANITIZE: Sequence[Stage] = [
     [
@@ -363,7 +360,7 @@ LONGER = {
 
 # This suite must finish within 150 minutes on two cores. With two lanes, one can build while the other's tests wait.
 NIGHTLY: Sequence[Stage] = [
-    [[Step("release", "make lib"), RATIOS]],  # The benchmark needs an idle machine.
+    [[Step("release", "make lib"), Step("ratios", "bench/guard.sh")]],  # The benchmark needs an idle machine.
     [
         [
             *c_tests("$TARGET/release", "all"),

@@ -26,6 +26,7 @@ jobs:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
       - run: cargo run -p onceflight-demo --example threads
+      - run: cargo test --locked
       - run: make test
 
   portable:

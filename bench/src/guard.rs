@@ -1,24 +1,12 @@
-//! A regression check on the cost of a onceflight call relative to a peer in the same round.
+//! The cost of onceflight's calls relative to peers in the same round.
 //!
-//! `ratios.txt` holds the recorded ratios. They vary far less than absolute times do, but can
-//! differ by a quarter between processors.
-
-use std::fs;
+//! `bench/suite/guard.py` compares these ratios with those of the previous release.
 
 use crate::contestant::{Bench, Entry};
 use crate::keys::{Key, Long, Short, uniform};
 use crate::plan::Plan;
 use crate::rounds::{self, Sample};
 use crate::{cycle, growth, load, memory, replay};
-
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/ratios.txt");
-
-/// The factor by which a ratio may exceed the recorded one.
-const TOLERANCE: f64 = 1.15;
-
-/// Number of attempts before a ratio counts as a regression. Machine noise spoils some attempts,
-/// whereas a slower library fails all of them.
-const TRIES: usize = 3;
 
 /// Measures the ratio between the two contestants with the given names.
 type Measure = fn(&Plan, [&str; 2]) -> f64;
@@ -46,37 +34,11 @@ const RATIOS: &[(&str, Measure, [&str; 2])] = &[
     ("memory per cached response", memory, ["onceflight C", "quick_cache byte keys"]),
 ];
 
-/// Compares each ratio with the recorded one, or records it. Returns `Err` on a regression.
-pub fn run(plan: &Plan, record: bool) -> Result<(), String> {
-    let recorded = fs::read_to_string(FILE).unwrap_or_default();
-    let mut file = String::from(
-        "# The cost of a onceflight call divided by that of a peer. Written by `bench guard --record`.\n",
-    );
-    let mut regressions = 0;
-    for (benchmark, measure, pair) in RATIOS {
-        let name = format!("{benchmark}: {} / {}", pair[0], pair[1]);
-        let ratio = measure(plan, *pair);
-        file += &format!("{ratio:.2}  {name}\n");
-        if record {
-            println!("{ratio:.3}  {name}");
-            continue;
-        }
-        let line = recorded.lines().find_map(|line| line.strip_suffix(&name));
-        let bound = line.and_then(|line| line.trim().parse::<f64>().ok());
-        let bound = TOLERANCE * bound.ok_or_else(|| format!("{FILE} lacks {name}; record it"))?;
-        let again = (1..TRIES).map(|_| measure(plan, *pair));
-        let best = [ratio].into_iter().chain(again).find(|ratio| *ratio <= bound);
-        regressions += usize::from(best.is_none());
-        let marker = if best.is_some() { "" } else { "  WORSE" };
-        println!("{:.3}  of {bound:.3}  {name}{marker}", best.unwrap_or(ratio));
-    }
-    if record {
-        fs::write(FILE, file).map_err(|error| format!("{FILE}: {error}"))?;
-    }
-    if regressions == 0 {
-        Ok(())
-    } else {
-        Err(format!("{regressions} ratios are worse than recorded"))
+/// Prints each ratio and its name.
+pub fn run(plan: &Plan) {
+    for (benchmark, measure, [ours, peer]) in RATIOS {
+        let ratio = measure(plan, [ours, peer]);
+        println!("{ratio:.3}  {benchmark}: {ours} / {peer}");
     }
 }
 

@@ -73,7 +73,7 @@ Measures onceflight and its peers in interleaved rounds. The benchmarks are:
   count         allocations and instructions per cycle (needs valgrind)
   session       the time and memory that sessions add to a write, and their snapshots
   all           all of the above, and the store benchmarks if they are built
-  guard         fails if a ratio is 15% worse than in ratios.txt on three attempts
+  guard         the ratios to peers that guard.sh compares with the previous release
 
 With --features stores:
   leader        latency of new keys and replays in each store, against bare statements
@@ -84,7 +84,6 @@ Options:
   --rounds N    the number of quiet rounds per benchmark (default: 9)
   --quick       shorter measurements with fewer keys; noisy rounds are reported too
   --huge        adds 10 million keys to growth, as memory allows, and 4,096 followers to wake
-  --record      makes guard rewrite ratios.txt
   --json FILE   appends one JSON line per measurement
   --traces FOLDER  reads traces from the folder's *.u32 files, arrays of little-endian keys
 ";
@@ -138,7 +137,6 @@ struct Options {
     json: Option<String>,
     benchmarks: Vec<Benchmark>,
     guard: bool,
-    record: bool,
 }
 
 fn parse() -> Result<Options, lexopt::Error> {
@@ -147,7 +145,6 @@ fn parse() -> Result<Options, lexopt::Error> {
         json: None,
         benchmarks: Vec::new(),
         guard: false,
-        record: false,
     };
     let mut parser = lexopt::Parser::from_env();
     while let Some(arg) = parser.next()? {
@@ -166,7 +163,6 @@ fn parse() -> Result<Options, lexopt::Error> {
                 std::process::exit(0);
             }
             Arg::Value(name) if name == "guard" => options.guard = true,
-            Arg::Long("record") => options.record = true,
             // Internal: the child process that `count` runs under callgrind.
             Arg::Value(name) if name == "spin" => {
                 let (name, size) = (parser.value()?.string()?, parser.value()?.string()?);
@@ -219,7 +215,7 @@ fn run(options: Options) -> Result<(), lexopt::Error> {
         benchmark(&options.plan, &mut report);
     }
     if options.guard {
-        guard::run(&options.plan, options.record)?;
+        guard::run(&options.plan);
     }
     Ok(())
 }

@@ -1,45 +1,79 @@
-"""A regression check on the cost of `Table.run` in Python relative to the fastest package. See bench/lang/run.sh."""
+"""Checks that no call costs more than in the previous release. bench/guard.sh builds both, and passes that checkout.
+
+Both releases are measured in the same run, because even a ratio to a peer differs by a quarter between processors.
+"""
 
 from __future__ import annotations
 
 import statistics
+import subprocess
 import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
 
-from bench.suite.languages import python_cycles
-from bench.suite.rounds import run_round
-from bench.suite.workspace import LANG
+from bench.suite.rounds import Contestant, program, run_round
+from bench.suite.workspace import LANG, ROOT, TARGET
 
-RECORDED = LANG / "ratio.txt"
-CALLS = 200_000
-ROUNDS = 9
-# The factor by which the ratio may exceed the recorded one.
+PYTHON_CALLS = 200_000
+PYTHON_ROUNDS = 9
+# The factor by which a cost may exceed that of the previous release.
 TOLERANCE = 1.15
 # Machine noise spoils some attempts, whereas a slower library fails all of them.
 ATTEMPTS = 3
 
-
-def ratio(calls: int, count: int) -> float:
-    """Returns the median ratio within the rounds, for the package that makes it largest."""
-    contestants = python_cycles(calls)
-    packages = [name for name in contestants if name != "pure" and not name.startswith("onceflight")]
-    compared = {name: contestants[name] for name in ["onceflight", *packages]}
-    rounds = [run_round(compared, number) for number in range(count)]
-    return max(statistics.median(it["onceflight"][0] / it[name][0] for it in rounds) for name in packages)
+# The cost of each benchmark in this checkout, divided by its cost in the previous release.
+Changes = dict[str, float]
 
 
-def main(flags: list[str]) -> None:
-    size = (CALLS // 10, 3) if "--quick" in flags else (CALLS, ROUNDS)
-    if "--record" in flags:
-        RECORDED.write_text(f"{ratio(*size):.2f}\n", encoding="utf-8")
-        return
-    limit = TOLERANCE * float(RECORDED.read_text(encoding="utf-8"))
-    for _ in range(ATTEMPTS):
-        measured = ratio(*size)
-        print(f"Table.run / fastest package: {measured:.3f} (limit {limit:.3f})", flush=True)
-        if measured <= limit:
-            return
-    sys.exit("Table.run has become slower relative to the fastest package")
+class Build(NamedTuple):
+    checkout: Path
+    target: Path
+
+    def ratios_to_peers(self, *flags: str) -> dict[str, float]:
+        command = [str(self.target / "bench/release/examples/bench"), "guard", *flags]
+        rows = [line.split(maxsplit=1) for line in subprocess.check_output(command, text=True).splitlines()]
+        return {name: float(ratio) for ratio, name in rows}
+
+    def python_cycle(self) -> Contestant:
+        package = f"PYTHONPATH={self.checkout}/python"
+        library = f"ONCEFLIGHT_LIBRARY={self.target}/release/libonceflight.so"
+        return program("env", package, library, sys.executable, LANG / "peers.py", "cycle", "onceflight", PYTHON_CALLS)
+
+
+def rust_changes(current: Build, previous: Build) -> Changes:
+    # Without this flag, release 0.1.3 compares its ratios with a file instead of printing them.
+    before = previous.ratios_to_peers("--record")
+    after = current.ratios_to_peers()
+    return {name: after[name] / ratio for name, ratio in before.items()}
+
+
+def python_changes(current: Build, previous: Build) -> Changes:
+    contestants = {"current": current.python_cycle(), "previous": previous.python_cycle()}
+    rounds = [run_round(contestants, number) for number in range(PYTHON_ROUNDS)]
+    return {"Table.run in Python": statistics.median(times["current"][0] / times["previous"][0] for times in rounds)}
+
+
+def best_changes(measure: Callable[[], Changes]) -> Changes:
+    """Repeats the measurement while a benchmark exceeds the tolerance, and returns the best result of each."""
+    best = measure()
+    for _ in range(ATTEMPTS - 1):
+        if max(best.values()) <= TOLERANCE:
+            break
+        best = {name: min(change, best[name]) for name, change in measure().items()}
+    return best
+
+
+def main(previous_checkout: Path) -> None:
+    current = Build(ROOT, TARGET)
+    previous = Build(previous_checkout, previous_checkout / "target")
+    changes = best_changes(lambda: rust_changes(current, previous))
+    changes |= best_changes(lambda: python_changes(current, previous))
+    for name, change in changes.items():
+        print(f"{change:.3f}  {name}{'  FAILED' if change > TOLERANCE else ''}")
+    if max(changes.values()) > TOLERANCE:
+        sys.exit(f"a call costs more than {TOLERANCE} times as much as in the previous release")
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:])
+    main(Path(sys.argv[1]))
