@@ -2,25 +2,38 @@
 
 import uuid
 from datetime import timedelta
+from functools import wraps
 from itertools import permutations, product
+from types import SimpleNamespace
+from unittest import mock
 
 import django_views
 import pytest
 from django import urls
+from django.conf import settings
 from django.contrib.auth.models import User
+from django.core.exceptions import PermissionDenied
 from django.test import Client
 from django.utils import timezone
+from django.utils.decorators import method_decorator
+from django.utils.deprecation import MiddlewareMixin
 from django.utils.functional import SimpleLazyObject
 from rest_framework.authentication import SessionAuthentication, TokenAuthentication
 from rest_framework.exceptions import AuthenticationFailed
+from rest_framework.parsers import FileUploadParser
 from rest_framework.permissions import BasePermission, IsAuthenticated
 from rest_framework.response import Response
+from rest_framework.versioning import QueryParameterVersioning
 from rest_framework.views import APIView
 
 from onceflight.django import once
+from onceflight.django.work import DjangoWork
 
-STYLES = ("plain", "method", "function")
-"""The places of ``@once``: nowhere, on the handler, and around the whole view."""
+STYLES = ("plain", "method", "dispatch", "function")
+"""The places of ``@once``: nowhere, on the handler, on ``dispatch``, and around the whole view."""
+
+tenant = SimpleNamespace(name=None)
+"""The shop whose data the application has selected, as a library for several tenants would keep it."""
 
 
 class ScopedToken(TokenAuthentication):
@@ -37,34 +50,61 @@ class SessionOrWriteScope(BasePermission):
         return isinstance(request.successful_authenticator, SessionAuthentication) or request.auth == "write"
 
 
-class Authentication:
+class SelectsTenant(MiddlewareMixin):
+    def process_view(self, request, view, arguments, names):
+        tenant.name = names["shop"]
+
+
+def selects_tenant(function):
+    @wraps(function)
+    def wrapper(*arguments, **names):
+        tenant.name = names["shop"]
+        return function(*arguments, **names)
+
+    return wrapper
+
+
+def authenticator_of(authenticate):
+    """Returns an authentication class that calls ``authenticate(request)``."""
+    return type("Custom", (TokenAuthentication,), {"authenticate": lambda _, request: authenticate(request)})
+
+
+class Api:
     def setUp(self):
         self.ada = User.objects.create(username="ada")
         self.callers = []
 
-    def serve(self, style, authenticators, permission=IsAuthenticated, **attributes):
-        """Returns the path of a new view, which appends its user and token to ``callers``."""
+    def handle(self, request):
+        self.callers.append((request.user, request.auth))
+        return len(self.callers)
+
+    def serve(self, style, authenticators, permission=IsAuthenticated, decorator=None, lock=None, **attributes):
+        """Returns the path of a new view for the shop "books", which responds with the result of ``handle``."""
 
         def post(view, request, **names):
-            self.callers.append((request.user, request.auth))
-            return Response(len(self.callers), 201)
+            return Response(self.handle(request), 201)
 
         attributes = {
             "authentication_classes": authenticators,
             "permission_classes": [permission],
-            "post": once(post) if style == "method" else post,
+            "post": once(lock=lock)(post) if style == "method" else post,
             **attributes,
         }
-        view = type("Orders", (APIView,), attributes).as_view()
+        view_class = type("Orders", (APIView,), attributes)
+        if style == "dispatch":
+            method_decorator(once, name="dispatch")(view_class)
+        view = once(view_class.as_view()) if style == "function" else view_class.as_view()
         name = uuid.uuid4().hex
-        django_views.urlpatterns.append(urls.path(f"{name}/<shop>", once(view) if style == "function" else view))
+        django_views.urlpatterns.append(urls.path(f"{name}/<shop>", decorator(view) if decorator else view))
         return f"/{name}/books"
 
-    def post(self, path, authorization, key="k1", enforce_csrf_checks=True):
+    def post(self, path, authorization="Token write", key="k1", enforce_csrf_checks=True):
         client = Client(enforce_csrf_checks=enforce_csrf_checks)
         headers = {"Authorization": authorization, "Idempotency-Key": key}
         return client.post(path, {}, "application/json", headers=headers)
 
+
+class Authentication(Api):
     def test_a_token_needs_no_csrf_token(self):
         for style, authenticators in product(STYLES, permutations([SessionAuthentication, ScopedToken])):
             with self.subTest(style, first=authenticators[0].__name__):
@@ -116,3 +156,106 @@ class Authentication:
         for scope in "read", "write":
             AccessToken.objects.create(user=self.ada, token=scope, scope=scope, expires=timezone.now() + timedelta(1))
         self.check_scopes("Bearer", OAuth2Authentication, IsAuthenticatedOrTokenHasScope, required_scopes=["write"])
+
+
+class SingleAuthentication(Api):
+    def test_each_request_and_each_replay_is_authenticated_once(self):
+        for style in STYLES:
+            with self.subTest(style):
+                self.callers.clear()
+                authenticate = mock.Mock(return_value=(self.ada, "nonce"))
+                path = self.serve(style, [SessionAuthentication, authenticator_of(authenticate)])
+                responses = [self.post(path) for _ in range(2)]
+                self.assertEqual([response.json() for response in responses], [1, 1])
+                self.assertEqual((authenticate.call_count, self.callers), (2, [(self.ada, "nonce")]))
+                self.assertEqual([response.wsgi_request.user for response in responses], [self.ada] * 2)
+
+    def test_a_rejection_is_counted_once(self):
+        rejections = (AuthenticationFailed("wrong password"), 401), (PermissionDenied("locked"), 403), ([None], 401)
+        for style, (rejection, status) in product(STYLES, rejections):
+            with self.subTest(style, rejection=repr(rejection)):
+                authenticate = mock.Mock(side_effect=rejection)
+                response = self.post(self.serve(style, [authenticator_of(authenticate)]))
+                self.assertEqual((response.status_code, authenticate.call_count), (status, 1))
+
+    def test_the_view_gets_the_attributes_that_an_authenticator_has_set(self):
+        def authenticate(request):
+            request.partner = "acme"
+            return self.ada, None
+
+        self.handle = lambda request: request.partner
+        self.assertEqual(self.post(self.serve("method", [authenticator_of(authenticate)])).json(), "acme")
+
+    def test_an_authenticator_may_parse_a_large_upload(self):
+        def authenticate(request):
+            return request.POST.get("access_token") or (self.ada, None)
+
+        upload = b"x" * (settings.DATA_UPLOAD_MAX_MEMORY_SIZE + 1)
+        headers = {"Idempotency-Key": "k1", "Content-Disposition": "attachment; filename=a.bin"}
+        self.handle = lambda request: request.data["file"].read() == upload
+        path = self.serve("method", [authenticator_of(authenticate)], parser_classes=[FileUploadParser])
+        self.assertIs(self.client.post(path, upload, "application/octet-stream", headers=headers).json(), True)
+
+    def check_shop(self, shop_of, **options):
+        """Checks a token that is valid only for the shop "books", whether an unknown shop is accepted or rejected."""
+        for style, accepted in product(STYLES, (["books"], ["books", None])):
+
+            def authenticate(request):
+                if shop_of(request) not in accepted:
+                    raise AuthenticationFailed
+                return self.ada, None
+
+            with self.subTest(style, accepted=accepted):
+                self.callers.clear()
+                path, statuses = self.serve(style, [authenticator_of(authenticate)], **options), []
+                for shop in "books", "toys":
+                    tenant.name = None
+                    statuses.append(self.post(f"{path.replace('books', shop)}?version={shop}").status_code)
+                self.assertEqual((statuses, self.callers), ([201, 401], [(self.ada, None)]))
+
+    def test_an_authenticator_may_read_the_urls_arguments(self):
+        self.check_shop(lambda request: request.parser_context["kwargs"].get("shop"))
+        self.check_shop(lambda request: request.parser_context["kwargs"]["shop"])
+
+    def test_an_authenticator_may_read_the_view(self):
+        self.check_shop(lambda request: request.parser_context.get("view").kwargs.get("shop"))
+
+    def test_an_authenticator_may_read_the_version(self):
+        self.check_shop(lambda request: getattr(request, "version", None), versioning_class=QueryParameterVersioning)
+
+    def test_an_overridden_hook_may_select_a_tenant(self):
+        for hook in "setup", "dispatch", "initial":
+            self.check_shop(lambda _: tenant.name, **{hook: selects_tenant(getattr(APIView, hook))})
+
+    def test_a_decorator_may_select_a_tenant(self):
+        self.check_shop(lambda _: tenant.name, decorator=selects_tenant)
+        self.check_shop(lambda _: tenant.name, dispatch=method_decorator(selects_tenant)(APIView.dispatch))
+
+    def test_a_later_middleware_may_select_a_tenant(self):
+        with self.modify_settings(MIDDLEWARE={"append": "django_api.SelectsTenant"}):
+            self.check_shop(lambda _: tenant.name)
+
+    def test_a_view_may_choose_its_authenticators_by_the_url(self):
+        def get_authenticators(view):
+            return [SessionAuthentication() if view.kwargs.get("shop") else ScopedToken()]
+
+        self.assertEqual(self.post(self.serve("method", [], get_authenticators=get_authenticators)).status_code, 403)
+
+    def test_the_user_is_loaded_again_only_if_another_request_has_held_the_lock(self):
+        def append_to_name(request):
+            request.user.first_name += "x"
+            request.user.save()
+            return request.user.first_name
+
+        def start_after_other_request(work, **options):
+            overtaking.stop()
+            self.post(path, key="k3")
+            work.start(**options)
+
+        self.handle = append_to_name
+        authenticate = mock.Mock(side_effect=lambda _: (User.objects.get(), None))
+        path = self.serve("method", [authenticator_of(authenticate)], lock="wallet")
+        self.assertEqual((self.post(path).json(), authenticate.call_count), ("x", 1))
+        overtaking = mock.patch.object(DjangoWork, "start", start_after_other_request)
+        overtaking.start()
+        self.assertEqual(self.post(path, key="k2").json(), "xxx")

@@ -775,6 +775,10 @@ class Authentication(django_api.Authentication, TestCase):
     pass
 
 
+class SingleAuthentication(django_api.SingleAuthentication, TestCase):
+    pass
+
+
 class Settings(SimpleTestCase):
     def check_messages(self, **settings):
         with override_settings(**settings):

@@ -23,6 +23,7 @@ from .._once.records import BUSY
 from .._once.work import LeaseLost
 from ..errors import NothingHappened
 from . import pages
+from .authentication import EARLY_AUTHENTICATION, EarlyAuthentication
 from .conf import database, options
 from .database import DjangoDatabase, is_unavailable
 from .decorators import KEY_ERROR, WORK, methods_of, policy_of
@@ -139,7 +140,7 @@ class IdempotencyMiddleware:
             return None
         work = DjangoWork(named, policy, DjangoDatabase())
         is_atomic = policy.requires_key or connections[database()].settings_dict["ATOMIC_REQUESTS"]
-        work.start(uses_transaction=uses_transaction and is_atomic)
+        _start(request, work, uses_transaction=uses_transaction and is_atomic)
         if work.early_response is None:
             setattr(request, WORK, work)
             return None
@@ -205,6 +206,20 @@ class IdempotencyMiddleware:
         work: Optional[DjangoWork] = request.__dict__.pop(WORK, None)
         if work is not None:
             work.fail(error)
+
+
+def _start(request: HttpRequest, work: DjangoWork, *, uses_transaction: bool) -> None:
+    """Starts the work. If another request has held the lock since the early authentication, the view authenticates
+    again, because that request may have changed the user, such as its balance.
+    """
+    early: Optional[EarlyAuthentication] = getattr(request, EARLY_AUTHENTICATION, None)
+    attempts = None if work.request.lock is None else work.attempts
+    if early is None or attempts is None:
+        return work.start(uses_transaction=uses_transaction)
+    attempts.checked_at = early.started_at
+    work.start(uses_transaction=uses_transaction)
+    if work.is_leader and (work.has_waited_for_lock or attempts.is_overtaken):
+        delattr(request, EARLY_AUTHENTICATION)
 
 
 def _takes_lock(request: HttpRequest) -> bool:

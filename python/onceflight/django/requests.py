@@ -21,11 +21,10 @@ from .._once.naming import Head, NamedRequest
 from .._once.policy import READS, Policy
 from .._once.readers import Session
 from . import pages
+from .authentication import user_of_rest_framework
 from .conf import options
 from .decorators import name_of
 from .users import user_id_of
-
-AUTHENTICATION_ATTRIBUTES = ("user", "auth")
 
 
 def name_request(
@@ -108,7 +107,7 @@ def _caller(request: HttpRequest, view: Callable[..., Any], key: Optional[str]) 
     """Identifies the user, including one that only REST framework authenticates, or else the guest's session."""
     user = getattr(request, "user", None)
     if not getattr(user, "is_authenticated", False):
-        user = _user_of_rest_framework(request, view)
+        user = user_of_rest_framework(request, view)
     session = getattr(request, "session", None)
     guest = "" if session is None else session.get(GUEST, "")
     session_name = guest or getattr(session, "session_key", None) or ""
@@ -128,22 +127,3 @@ def _session(request: HttpRequest) -> Session:
         return type(session)(request.COOKIES.get(settings.SESSION_COOKIE_NAME))
 
     return Session(initial, lambda: session, [*cookies, settings.SESSION_COOKIE_NAME])
-
-
-def _user_of_rest_framework(request: HttpRequest, view: Callable[..., Any]) -> Any:
-    view_class = getattr(view, "cls", None)
-    if not hasattr(view_class, "initialize_request"):
-        return None
-    instance = view_class(**getattr(view, "initkwargs", {}))  # type: ignore[misc]
-    instance.action_map, instance.args, instance.kwargs = getattr(view, "actions", None), (), {}
-    # REST framework writes its result to Django's request, where SessionAuthentication would take it for a login.
-    attributes = vars(request)
-    original = {name: attributes[name] for name in AUTHENTICATION_ATTRIBUTES if name in attributes}
-    try:
-        return instance.initialize_request(request).user
-    except Exception:  # Authentication has failed, which the view itself will report.
-        return None
-    finally:
-        for name in AUTHENTICATION_ATTRIBUTES:
-            attributes.pop(name, None)
-        attributes.update(original)

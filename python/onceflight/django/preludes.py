@@ -1,0 +1,64 @@
+"""Detects a *prelude*, which is application code that runs after the middleware and before a view authenticates.
+
+A prelude can change who is authenticated without leaving a trace on the request. For example, a ``dispatch`` that
+selects a tenant's database makes the tokens of all other tenants invalid.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Callable, Iterator, List
+
+from django.conf import settings
+from django.utils.module_loading import import_string
+
+from .apps import MIDDLEWARE
+
+HOOKS = ("setup", "dispatch", "initialize_request", "initial", "perform_authentication")
+"""The methods that lead to the authentication of a REST framework view."""
+FRAMEWORKS = ("django", "rest_framework", "onceflight")
+
+
+def has_prelude(view: Callable[..., Any], view_class: type) -> bool:
+    """Returns whether the view has a decorator, an overridden hook or a later middleware from outside FRAMEWORKS."""
+    pending: List[Any] = [view, *_overridden_hooks(view_class), *_later_view_hooks()]
+    visited = set()
+    while pending:
+        function = pending.pop()
+        if id(function) in visited:
+            continue
+        visited.add(id(function))
+        # A decorator copies the `__module__` of the function that it wraps, but not its globals.
+        if not _is_framework(getattr(function, "__globals__", {}).get("__name__", "")):
+            return True
+        pending.extend(_enclosed_functions(function))
+    return False
+
+
+def _overridden_hooks(view_class: type) -> Iterator[Any]:
+    """Omits the frameworks' own classes, because error trackers and tracers patch those for all views."""
+    for base in view_class.__mro__:
+        if not _is_framework(base.__module__):
+            yield from (hook for name, hook in vars(base).items() if name in HOOKS)
+
+
+def _later_view_hooks() -> Iterator[Any]:
+    order = list(settings.MIDDLEWARE)
+    later = order[order.index(MIDDLEWARE) + 1 :] if MIDDLEWARE in order else []
+    for middleware in map(import_string, later):
+        if hasattr(middleware, "process_view"):
+            yield middleware.process_view
+
+
+def _enclosed_functions(function: Any) -> Iterator[Any]:
+    """Yields what a wrapper may call. The wrapper of ``method_decorator`` has its decorators in a list."""
+    for cell in function.__closure__ or ():
+        try:
+            content = cell.cell_contents
+        except ValueError:  # The variable is unbound.
+            continue
+        values = content if isinstance(content, (list, tuple)) else [content]
+        yield from (value for value in values if callable(value) and not isinstance(value, type))
+
+
+def _is_framework(module: str) -> bool:
+    return module.partition(".")[0] in FRAMEWORKS
