@@ -22,6 +22,7 @@ from django.contrib.auth.models import Permission, User
 from django.contrib.messages.storage.cookie import CookieStorage
 from django.core.exceptions import PermissionDenied
 from django.core.files.uploadedfile import SimpleUploadedFile
+from django.core.handlers.base import BaseHandler
 from django.core.management import call_command
 from django.core.management.sql import emit_post_migrate_signal
 from django.db import OperationalError, connection, connections
@@ -229,13 +230,17 @@ class DecoratorsAbove(once_cases.Views, Site):
                 self.assertEqual([reply.text for reply in replies[3::4]], ["tea 1"] * 2)
                 self.assertEqual([reply.text for reply in replies[::4]], ["confirm your address"] * 2)
 
-    def test_only_the_errors_of_a_locks_function_are_deferred(self):
+    def test_only_the_errors_of_a_function_are_deferred(self):
         def fails(**_):
             raise KeyError
 
-        policies = {"lock": fails}, {"lock": "order {missing}"}, {"key": fails}
+        policies = {"lock": fails}, {"key": fails}, {"lock": "order {missing}"}, {"key": "order {missing}"}
         paths = [self.serve_below(lambda call_view: HttpResponse(status=400), **policy) for policy in policies]
-        self.assertEqual([self.pay(path).status for path in paths], [400, 500, 500])
+        self.assertEqual([self.pay(path).status for path in paths], [400, 400, 500, 500])
+
+    def test_a_view_does_not_run_after_its_keys_function_has_failed(self):
+        path = self.serve_below(lambda call_view: call_view(), key=lambda request, number: request.POST["event"])
+        self.assertEqual((self.pay(path).status, self.charged), (500, []))
 
     def test_an_async_view_fails_if_its_locks_function_raises_stop_iteration(self):
         @onceflight.django.once(lock=lambda **_: next(iter([])))
@@ -446,6 +451,16 @@ class Requests(Orders, TestCase):
             request.COOKIES["messages"] = self.post("/message/7/", client=client, card="4242").cookies["messages"].value
             self.assertEqual([str(message) for message in CookieStorage(request)], ["paid"])
         self.assertEqual(django_views.charges, ["4242"])
+
+    def test_a_replay_works_beside_a_tracer_that_wraps_each_view(self):
+        """Sentry patches this method, and expects its result to be called with a request."""
+        make_view_atomic = BaseHandler.make_view_atomic
+
+        def traced(handler, view):
+            return lambda request, **names: make_view_atomic(handler, view)(request, **names)
+
+        with mock.patch.object(BaseHandler, "make_view_atomic", traced):
+            self.assertEqual([response.status_code for response in self.twice("/plain/", 1)], [302, 302])
 
     def test_a_view_can_be_called_directly(self):
         request = RequestFactory().post("/database/")

@@ -20,8 +20,8 @@ View = TypeVar("View", bound=Callable[..., Any])
 WORK = "_onceflight_work"
 """The request attribute that holds the `DjangoWork` while the view runs."""
 KEY_ERROR = "_onceflight_key_error"
-"""The request attribute that holds an EmptyKey error, or an error of the lock's function. The ``@once`` wrapper raises
-the error, so that the checks of outer decorators run first, and the view never runs without its lock.
+"""The request attribute that holds an EmptyKey error, or an error of the function in ``lock=`` or ``key=``. The
+``@once`` wrapper raises it, so that the checks of outer decorators run first, and the view never runs unprotected.
 """
 
 

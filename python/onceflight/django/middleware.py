@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any, Callable, Dict, List, Optional
 
 from asgiref.sync import iscoroutinefunction, markcoroutinefunction, sync_to_async
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.core.handlers.base import BaseHandler
-from django.db import connections
+from django.db import connections, transaction
 from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 from django.urls import Resolver404, resolve
 
 from .._http.rules import ATTEMPT, KEEP_HEADER, NO_RESPONSE, NOT_EXECUTED, OFF, Refused, requirement_of, to_request
 from .._once.forms import CDN_CACHE_HEADERS, HAS_KEY, private_cache_control
-from .._once.policy import DEFAULT_POLICY, POLICY, EmptyKey
+from .._once.policy import DEFAULT_POLICY, POLICY, EmptyKey, Policy, Route
 from .._once.records import BUSY
 from .._once.work import LeaseLost
 from ..errors import NothingHappened
@@ -26,7 +25,7 @@ from . import pages
 from .authentication import EARLY_AUTHENTICATION, EarlyAuthentication
 from .conf import database, options
 from .database import DjangoDatabase, is_unavailable
-from .decorators import KEY_ERROR, WORK, methods_of, policy_of
+from .decorators import KEY_ERROR, WORK, methods_of, name_of, policy_of
 from .failures import has_error_message
 from .replays import REPLAY, Replay
 from .requests import name_request
@@ -119,19 +118,18 @@ class IdempotencyMiddleware:
         if policy.is_repeatable and not uses_transaction:
             raise ImproperlyConfigured(NEEDS_TRANSACTION)
         try:
-            lock = policy.lock_name({**names, "request": request})
+            values = {**names, "request": request}
+            lock = policy.lock_name(values)
+            route = _route(view, request.method or "", policy, values)
         except Exception as error:
-            # A lock's function may fail on a request that a decorator will reject, such as an unsigned webhook.
-            is_deferred = callable(policy.lock) or isinstance(error, EmptyKey)
+            # A function may fail on a request that a decorator will reject, such as an unsigned webhook.
+            is_deferred = callable(policy.lock) or callable(policy.key) or isinstance(error, EmptyKey)
             if not is_deferred or is_unavailable(error):
                 raise
             setattr(request, KEY_ERROR, error)
             return None
         try:
-            named = name_request(request, view, policy, names, lock)
-        except EmptyKey as error:
-            setattr(request, KEY_ERROR, error)
-            return None
+            named = name_request(request, view, policy, route, lock)
         except Refused as refused:
             hint = "Does the form have {% idempotency_key %}?"
             log.warning("%s %s has no valid key. %s", request.method, request.path, hint)
@@ -153,8 +151,11 @@ class IdempotencyMiddleware:
             return None
         # A view without `@once` has no wrapper that could return the response, so calling it would execute it again.
         # REST framework rolls back the transaction of ATOMIC_REQUESTS when it rejects a request, so that must exist.
-        response: HttpResponseBase = BaseHandler().make_view_atomic(replay.respond)()
-        return response
+        with ExitStack() as transactions:
+            for alias, database_settings in connections.settings.items():
+                if database_settings["ATOMIC_REQUESTS"]:
+                    transactions.enter_context(transaction.atomic(using=alias))
+            return replay.respond()
 
     def process_exception(self, request: HttpRequest, error: Exception) -> Optional[HttpResponseBase]:
         work: Optional[DjangoWork] = getattr(request, WORK, None)
@@ -206,6 +207,13 @@ class IdempotencyMiddleware:
         work: Optional[DjangoWork] = request.__dict__.pop(WORK, None)
         if work is not None:
             work.fail(error)
+
+
+def _route(view: Callable[..., Any], method: str, policy: Policy, values: Dict[str, Any]) -> Optional[Route]:
+    if policy.key is None:
+        return None  # A view without a route key may be any callable, which need not have a name.
+    module, name = name_of(view, method)
+    return policy.route(name, values, module)
 
 
 def _start(request: HttpRequest, work: DjangoWork, *, uses_transaction: bool) -> None:

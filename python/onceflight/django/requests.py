@@ -18,24 +18,21 @@ from .._once.bodies import Body
 from .._once.callers import GUEST, Caller, caller_of
 from .._once.forms import FORM, KEY_FIELD, UPLOAD, is_form
 from .._once.naming import Head, NamedRequest
-from .._once.policy import READS, Policy
+from .._once.policy import READS, Policy, Route
 from .._once.readers import Session
 from . import pages
 from .authentication import user_of_rest_framework
 from .conf import options
-from .decorators import name_of
 from .users import user_id_of
 
 
 def name_request(
-    request: HttpRequest, view: Callable[..., Any], policy: Policy, names: Any, lock: Optional[str]
+    request: HttpRequest, view: Callable[..., Any], policy: Policy, route: Optional[Route], lock: Optional[str]
 ) -> Optional[NamedRequest]:
-    """Returns None if the request has no key and needs none. Raises Refused and EmptyKey."""
+    """Returns None if the request has no key and needs none. Raises Refused."""
     method, header = request.method or "", request.headers.get
-    route, key, body = None, None, None
-    if policy.key is not None:
-        module, name = name_of(view, method)
-        route = policy.route(name, {**names, "request": request}, module)
+    key = None
+    body = None
     # Django doesn't parse the form of a CSRF-exempt view, which may want to stream the upload.
     view_reads_body = getattr(view, "csrf_exempt", False) and not policy.requires_key and not hasattr(view, "cls")
     if method in READS:
