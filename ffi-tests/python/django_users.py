@@ -7,9 +7,11 @@ import asyncio
 import io
 import sys
 import tempfile
+from contextlib import redirect_stdout
 from wsgiref.util import setup_testing_defaults
 
 import django
+from asgiref.sync import sync_to_async
 from django.conf import settings
 
 import support  # noqa: F401 # This puts the package on the path.
@@ -33,13 +35,17 @@ from django.contrib.auth.models import User  # noqa: E402
 from django.core.asgi import get_asgi_application  # noqa: E402
 from django.core.management import call_command  # noqa: E402
 from django.core.wsgi import get_wsgi_application  # noqa: E402
+from django.db import connection  # noqa: E402
 from django.http import HttpResponse  # noqa: E402
 from django.test import Client  # noqa: E402
 from django.urls import path  # noqa: E402
 
 from onceflight import asgi, wsgi  # noqa: E402
 
-urlpatterns = [path("pay", lambda request: HttpResponse(f"{request.user} paid {request.body.decode()}"))]
+urlpatterns = [
+    path("pay", lambda request: HttpResponse(f"{request.user} paid {request.body.decode()}")),
+    path("tags/<name>", lambda request, name: HttpResponse(name)),
+]
 
 
 def log_in(name):
@@ -48,8 +54,9 @@ def log_in(name):
     return client.cookies["sessionid"].value
 
 
-def pay(app, session, key="order-1"):
-    environ = {"REQUEST_METHOD": "POST", "PATH_INFO": "/pay", "HTTP_IDEMPOTENCY_KEY": key, "CONTENT_LENGTH": "1"}
+def pay(app, session, key="order-1", route="/pay"):
+    environ = {"REQUEST_METHOD": "POST", "HTTP_IDEMPOTENCY_KEY": key, "CONTENT_LENGTH": "1"}
+    environ["PATH_INFO"] = route.encode().decode("latin-1")
     environ.update({"HTTP_COOKIE": f"sessionid={session}", "wsgi.input": io.BytesIO(b"7")})
     setup_testing_defaults(environ)
     head = []
@@ -74,6 +81,28 @@ async def pay_over_asgi(app, sessions, key="order-1"):
         print(body, "again" if b"idempotent-replayed" in dict(sent[0]["headers"]) else "")
 
 
+def check_paths(app, session):
+    with redirect_stdout(io.StringIO()) as output:
+        for name in "café", "café", "чай", "чай":
+            pay(app, session, route=f"/tags/{name}")
+    assert output.getvalue().splitlines() == ["café ", "café again", "чай ", "чай again"], output.getvalue()
+
+
+def break_connection():
+    """Closes this thread's connection without Django's knowledge, as a restart of a database server does."""
+    connection.ensure_connection()
+    connection.connection.close()
+
+
+def check_reconnection(by_wsgi, by_asgi, session):
+    with redirect_stdout(io.StringIO()) as output:
+        break_connection()
+        pay(by_wsgi, session, "order-3")
+        asyncio.run(sync_to_async(break_connection)())
+        asyncio.run(pay_over_asgi(by_asgi, [session], "order-3"))
+    assert output.getvalue().splitlines() == ["ada paid 7 "] * 2, output.getvalue()
+
+
 def main():
     call_command("migrate", verbosity=0)
     sessions = [log_in("ada"), log_in("ada"), log_in("bob"), "none"]
@@ -85,6 +114,8 @@ def main():
     for app in (by_wsgi, by_asgi):
         names = {app.name_of("order-1", "/pay", user=user) for user in ("ada", "1", 1, "pk 1")}
         assert len(names) == 1 and names != {app.name_of("order-1", "/pay", user="bob")}
+    check_paths(by_wsgi, sessions[0])
+    check_reconnection(by_wsgi, by_asgi, sessions[0])
 
     settings.SECRET_KEY_FALLBACKS, settings.SECRET_KEY = [settings.SECRET_KEY], "a new one"
     pay(by_wsgi, sessions[0], "order-2")

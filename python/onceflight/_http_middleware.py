@@ -345,7 +345,7 @@ class Middleware(Generic[App, Asked]):
             # The first release knew users by this header. Whoever sent none was a guest.
             former_principal=self._credentials(asked) or None if principal[:1] == VERIFIED else None,
             host=latin(field("x-forwarded-host") or field("host") or ""),
-            path=self._path(asked),
+            path=asked.get(_django.RECORD_PATH) or self._path(asked),
             query=self._query(asked) or None,  # servers don't tell an empty one
             content_type=latin(field("content-type") or "") if whole else None,
             payload=body if whole else to_key(self._payload(asked, body)),

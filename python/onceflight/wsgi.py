@@ -56,9 +56,7 @@ def user(environ: Environ) -> bytes:
 def django_user(environ: Environ) -> bytes:
     """Who calls, as Django's session says (``request.user``), which is asked before Django is: for an ``Idempotency``
     around ``get_wsgi_application()``. Where nobody is logged in, ``user``."""
-    from django.core.handlers.wsgi import WSGIRequest
-
-    caller = _django.caller(WSGIRequest(environ))
+    caller = _django.wsgi_caller(environ)
     return known_as(caller, authorization(environ)) if caller else user(environ)
 
 

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import sys
-from typing import Any, Dict, Union
+from contextlib import suppress
+from typing import Any, Dict, MutableMapping, Union
+
+RECORD_PATH = "onceflight.record_path"
+"""The entry of a WSGI environ that replaces the request's path in the name of its record."""
 
 
 class DetachedSession(Dict[str, Any]):
@@ -24,10 +28,39 @@ def caller(request: Any) -> str:
     from django.contrib.auth import get_user
     from django.contrib.sessions.middleware import SessionMiddleware
 
-    SessionMiddleware(lambda request: None).process_request(request)
-    request.session = DetachedSession(request.session.items())
-    user = get_user(request)
-    return f"pk {user.pk}" if user.is_authenticated else ""
+    # These queries are outside Django's request, at whose start and end it checks its connections. Under ASGI, they
+    # also run on a thread that no request uses.
+    _close_old_connections()
+    try:
+        SessionMiddleware(lambda request: None).process_request(request)
+        request.session = DetachedSession(request.session.items())
+        user = get_user(request)
+        return f"pk {user.pk}" if user.is_authenticated else ""
+    finally:
+        _close_old_connections()
+
+
+def wsgi_caller(environ: MutableMapping[str, Any]) -> str:
+    """Returns the `caller` of a WSGI request, and sets its RECORD_PATH."""
+    from django.core.handlers.wsgi import WSGIRequest
+
+    # Django decodes the path in place, and the application would decode it a second time.
+    decoded = dict(environ)
+    request = WSGIRequest(decoded)
+    # Earlier releases named a record by the decoded path, which also includes FORCE_SCRIPT_NAME. They stored no record
+    # for a path outside Latin-1.
+    with suppress(UnicodeEncodeError):
+        environ[RECORD_PATH] = (decoded["SCRIPT_NAME"] + decoded["PATH_INFO"]).encode("latin-1")
+    return caller(request)
+
+
+def _close_old_connections() -> None:
+    from django.db import connections
+
+    for connection in connections.all():
+        # Django would close a connection that is in a transaction, such as that of a test.
+        if not connection.in_atomic_block:
+            connection.close_if_unusable_or_obsolete()
 
 
 def has_users() -> bool:
