@@ -500,6 +500,15 @@ class Requests(Orders, TestCase):
             self.post("/undoable/", new_key(), client=client)
         self.assert_order_count(0)
 
+    def test_once_says_that_django_ninja_is_not_supported(self):
+        """django-ninja routes a URL to a function of its own, which calls the operation."""
+        router = django_views.misplaced(onceflight.django.once(django_views.plain))
+        router.__module__ = "ninja.operation"
+        name = new_key()
+        django_views.urlpatterns.append(urls.path(name, router))
+        with self.assertRaisesRegex(Exception, "@once has no effect on plain. django-ninja is not supported"):
+            self.post(f"/{name}", new_key(), Client())
+
     def test_forged_requests_get_no_replay(self):
         client, key = Client(enforce_csrf_checks=True), new_key()
         self.assertEqual(self.post("/plain/", key, client).status_code, 403)

@@ -24,6 +24,12 @@ KEY_ERROR = "_onceflight_key_error"
 ``@once`` wrapper raises it, so that the checks of outer decorators run first, and the view never runs unprotected.
 """
 
+NO_EFFECT_HINT = (
+    "Is onceflight.django.IdempotencyMiddleware in MIDDLEWARE? Is @once above api_view, and does each decorator above"
+    " it use functools.wraps?"
+)
+NINJA_HINT = "django-ninja is not supported, so serve this operation with a view of Django or Django REST framework"
+
 
 @overload
 def once(view: View) -> View: ...
@@ -79,10 +85,9 @@ def once(
             request = _django_request(argument)
             # There is no resolver match if a test calls the view directly.
             if request.resolver_match is not None and getattr(request, POLICY, None) != policy:
-                raise ImproperlyConfigured(
-                    f"@once has no effect on {view.__qualname__}. Is onceflight.django.IdempotencyMiddleware in"
-                    " MIDDLEWARE? Is @once above api_view, and does each decorator above it use functools.wraps?"
-                )
+                is_ninja = getattr(request.resolver_match.func, "__module__", "").startswith("ninja.")
+                hint = NINJA_HINT if is_ninja else NO_EFFECT_HINT
+                raise ImproperlyConfigured(f"@once has no effect on {view.__qualname__}. {hint}")
             if hasattr(request, KEY_ERROR):
                 raise getattr(request, KEY_ERROR)
             return argument
