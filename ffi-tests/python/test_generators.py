@@ -1,6 +1,7 @@
 """Tests ``@dedupe`` on generators, where several readers share one stream."""
 
 import asyncio
+import atexit
 import gc
 import itertools
 import queue
@@ -8,6 +9,7 @@ import threading
 import unittest
 import weakref
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 from stores import Sqlite
 from support import PATIENCE, onceflight, python, until
@@ -155,6 +157,28 @@ class Threads(Sqlite, unittest.TestCase):
         with python("-c", program, self.url) as child:
             self.assertEqual(child.wait(), 0)
         self.assertEqual(list(chat(self.table(), Model("c", None))("tea")), ["a", "b"])
+
+    def test_exit_of_a_forked_child_waits_for_its_stored_stream(self):
+        """In newer versions of Python, multiprocessing clears the exit handlers that a child inherits."""
+        program = (
+            "import atexit, os, sys, threading, onceflight; ends = threading.Event()\n"
+            "def ask(_): yield 'a'; ends.wait(); yield 'b'\n"
+            "def chat(table): return onceflight.dedupe(table, key=str, scope='chat')(ask)\n"
+            "with onceflight.Table(sys.argv[1] + '2') as table: ends.set(); list(chat(table)('milk')); ends.clear()\n"
+            "if os.fork(): os.wait(); sys.exit()\n"
+            "atexit._clear(); next(chat(onceflight.Table(sys.argv[1]))('tea')); atexit.register(ends.set)"
+        )
+        with python("-c", program, self.url) as child:
+            self.assertEqual(child.wait(), 0)
+        self.assertEqual(list(chat(self.table(), Model("c", None))("tea")), ["a", "b"])
+
+    def test_streams_share_one_exit_handler(self):
+        """Each ``atexit.unregister`` scans the slots of all earlier handlers."""
+        streams = [chat(table, lambda prompt: (yield prompt)) for table in (Table(), self.table())]
+        with mock.patch("atexit.register", wraps=atexit.register) as register:
+            for stream, prompt in itertools.product(streams, "abc"):
+                self.assertEqual(list(stream(prompt)), [prompt])
+        self.assertLessEqual(register.call_count, 1)
 
     def test_recursive_generator_is_rejected(self):
         @dedupe(Table(), key=str)

@@ -10,13 +10,14 @@ from __future__ import annotations
 import asyncio
 import atexit
 import copy
+import os
 import weakref
 from contextvars import ContextVar, copy_context
-from functools import partial
+from functools import cache, partial
 from math import inf
 from threading import Thread, get_ident
 from time import monotonic
-from typing import TYPE_CHECKING, Any, AsyncIterator, Dict, Hashable, Iterator, List, Optional, Tuple
+from typing import TYPE_CHECKING, Any, AsyncIterator, Dict, Hashable, Iterator, List, Optional, Set, Tuple
 
 from .._common import loops, streams
 from .._common.streams import END, TIMED_OUT, Reader, Stream
@@ -43,6 +44,9 @@ RECURSION = "this generator would wait for its own items: don't call a key withi
 _producing: ContextVar[Tuple[Stream, ...]] = ContextVar("onceflight_making", default=())
 
 EXIT_TIMEOUT = 30.0  # Seconds that an exiting process waits for a stream to finish.
+
+_awaited_at_exit: Set[Producer] = set()
+"""The running threads' producers whose tables have a store."""
 
 
 class Unfinished(Exception):
@@ -173,6 +177,23 @@ def _copy_if_requested(item: Any, options: Dict[str, Any]) -> Any:
     return copy.deepcopy(item) if options["copy"] else item
 
 
+@cache
+def _register_exit_handler(process_id: int) -> None:
+    """Registers one handler per process, because ``atexit`` never reuses the slot of a removed handler before Python
+    3.14, and multiprocessing may clear the handlers that a child inherits.
+
+    Handlers run in reverse order. One that was registered at import would run after the program's own handlers, which
+    may close what a generator needs.
+    """
+    atexit.register(_wait_for_producers)
+
+
+def _wait_for_producers() -> None:
+    for producer in _awaited_at_exit.copy():
+        _awaited_at_exit.discard(producer)  # A forked child may run this handler twice.
+        producer.wait_at_exit()
+
+
 class Producer:
     def __init__(self, table: Table, name: bytes, fn: Call, options: Dict[str, Any], stream: Stream) -> None:
         self._table, self._name, self._fn, self._options, self._stream = table, name, fn, options, stream
@@ -188,7 +209,9 @@ class Producer:
 
     def run(self) -> None:
         self._begin(get_ident())
-        atexit.register(self._wait_at_exit)
+        if self._table._durable:
+            _register_exit_handler(os.getpid())
+            _awaited_at_exit.add(self)
         try:
             while not self._has_run and self._stream.is_wanted:
                 try:
@@ -199,11 +222,11 @@ class Producer:
         except BaseException as error:
             self._stream.end(error)
         finally:
-            atexit.unregister(self._wait_at_exit)
+            _awaited_at_exit.discard(self)
 
-    def _wait_at_exit(self) -> None:
+    def wait_at_exit(self) -> None:
         """At exit, waits for a stream that will be stored. The wait is bounded, because some streams never end."""
-        if self._has_run and self._table._durable:
+        if self._has_run:
             self._stream.wait_until_finished(EXIT_TIMEOUT)
 
     async def run_async(self) -> None:
