@@ -4,11 +4,13 @@ No caller waits as long as the log's threshold. client_hangs.py has the same tes
 """
 
 import asyncio
+import gc
 import io
 import itertools
 import logging
 import threading
 import unittest
+import weakref
 from contextlib import suppress
 from unittest import mock
 
@@ -387,6 +389,36 @@ class Memory(InMemory, Cases, unittest.TestCase):
 
         asyncio.run(main())
         self.assertEqual(self.logged, [])
+
+    def test_hung_successor_retains_no_later_outcome(self):
+        self.assert_hung_follower_retains_nothing(lambda lead: lead.cancel())
+
+    def test_hung_caller_that_bypasses_retains_no_later_outcome(self):
+        self.assert_hung_follower_retains_nothing(lambda lead: lead.decline())
+
+    def assert_hung_follower_retains_nothing(self, end_lead):
+        class Outage(Exception):
+            pass
+
+        def fail():
+            raise Outage
+
+        table, work, outcomes = self.table(), Work(self), weakref.WeakSet()
+        lead = table.begin("k")
+        follower = Thread(table.run, "k", work)
+        until_waiting(table, 1)
+        end_lead(lead)
+        self.assertTrue(work.has_started.wait(PATIENCE))
+        table.forget("k")
+        outcomes.add(table.run("k", threading.Event, ttl=0))
+        try:
+            table.run("k", fail)
+        except Outage as error:
+            outcomes.add(error)
+        gc.collect()
+        self.assertEqual(list(outcomes), [])
+        work.release.set()
+        self.assertEqual(follower.result(), "done")
 
 
 @on_every_store
