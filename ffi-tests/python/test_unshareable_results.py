@@ -15,7 +15,7 @@ import warnings
 from collections import namedtuple
 from unittest import mock
 
-from onceflight import CalleeFailed, NotKept, Table, _records, dedupe, typed_json
+from onceflight import CalleeFailed, NotKept, Table, Unreadable, _records, dedupe, typed_json
 from onceflight._values import callee
 
 from stores import Sqlite, Thread, on_every_store
@@ -96,6 +96,21 @@ class InMemory(unittest.TestCase):
                 self.assertIs(table.run("k", self.fail), value)
                 close_if_open(value)
 
+    def test_object_that_is_not_iterable_is_shared_although_it_has_next(self):
+        def reject(_):
+            raise NotImplementedError
+
+        for next_method, iter_method in (("__next__", "__iter__"), ("__anext__", "__aiter__")):
+            for methods in ({}, {iter_method: None}, {iter_method: reject}):
+                with self.subTest(next_method, methods=methods), Table() as table:
+                    client_class = type("Client", (), {next_method: reject, **methods})
+                    connect = dedupe(table, ttl=60)(lambda: client_class())
+                    client = connect()
+                    self.assertIs(connect(), client)
+                    renewed = connect.renew()
+                    self.assertIsNot(renewed, client)
+                    self.assertIs(connect(), renewed)
+
     def test_tasks_follow_the_same_rules(self):
         async def main(table):
             for key, make in (("generator", rows), ("file", io.BytesIO)):
@@ -143,6 +158,11 @@ class Functions(unittest.TestCase):
 
 @on_every_store
 class OverAStore(Sqlite, unittest.TestCase):
+    def test_result_that_cannot_be_decoded_is_unreadable(self):
+        table, key = self.table(), self.key()
+        table.begin(key).complete(b"not JSON")
+        self.assertRaises(Unreadable, table.run, key, self.fail)
+
     def outcomes(self, table, make, **options):
         """Calls one key twice concurrently, then again, then from another table. Returns the error messages."""
         key, results = self.key(), []

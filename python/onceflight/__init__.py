@@ -9,6 +9,7 @@ with Table(completed_ttl=0.5) as table:
 from ._native import Key
 from ._native import lib as _lib
 from ._operators import Record
+from ._records import Unreadable
 from .aio import AsyncTable
 from .dedupe import dedupe
 from .errors import (
@@ -55,6 +56,6 @@ __all__ = [
     "Conflict", "Expired", "Fenced", "Forked", "FormatError", "InvalidArgument", "Key", "Lead", "LeadDetails",
     "Malformed", "Mismatch", "NotKept", "NothingHappened", "NullArgument", "OnceflightError", "Overloaded", "Panic", "Record",
     "Response", "SeqStale", "SessionResponse", "SessionStats", "Sessions", "Stale", "Stats", "StoreFailed", "Table",
-    "Timeout", "TooLarge", "Unknown", "Unrecorded", "Unsupported", "WindowFull", "WouldDeadlock", "dedupe",
-    "fingerprint", "library_version", "request_key", "sql",
+    "Timeout", "TooLarge", "Unknown", "Unreadable", "Unrecorded", "Unsupported", "WindowFull", "WouldDeadlock",
+    "dedupe", "fingerprint", "library_version", "request_key", "sql",
 ]  # fmt: skip

@@ -103,12 +103,21 @@ def single_use_advice(value: Any) -> Optional[str]:
         return "it is a streamed response; share what it is made from, or return a response with the whole body"
     if hasattr(kind, "__await__") and hasattr(kind, "send"):
         return f"it is a coroutine; {AWAIT}"
-    # A mock has every method, but is not its own iterator.
-    if hasattr(kind, "__next__") and iter(value) is value:
+    if hasattr(kind, "__next__") and _is_own_iterator(value, "__iter__"):
         return f"it is an iterator ({kind.__name__}); return a list"
-    if hasattr(kind, "__anext__") and value.__aiter__() is value:
+    if hasattr(kind, "__anext__") and _is_own_iterator(value, "__aiter__"):
         return f"it is an asynchronous iterator ({kind.__name__}); return a list"
     return None
+
+
+def _is_own_iterator(value: Any, method: str) -> bool:
+    """``__next__`` alone does not make an iterator. Mocks have it, and so does PyMongo's client, which is not
+    iterable.
+    """
+    try:
+        return getattr(type(value), method)(value) is value
+    except Exception:  # The method may be missing, be None, or raise an error of its own choice.
+        return False
 
 
 def _reject_generator(fn: Callable[[], Any]) -> None:
