@@ -31,7 +31,7 @@ if platform.python_implementation() != "CPython":
     raise SystemExit(f"onceflight needs CPython, and this is {platform.python_implementation()}")
 
 HERE = Path(__file__).resolve().parent
-VERSIONS = range(9, 15)  # 3.9 to 3.14
+VERSIONS = range(9, 16)  # 3.9 to 3.15
 NAME = {"darwin": "libonceflight.dylib", "win32": "onceflight.dll"}.get(sys.platform, "libonceflight.so")
 SOURCE = ["Cargo.lock", "LICENSE-APACHE", "LICENSE-MIT", "build.rs", "capi", "packaging", "src"]
 

@@ -58,7 +58,7 @@ class Wheel(unittest.TestCase):
                 dict(environment, ONCEFLIGHT_LIBRARY=LIBRARY, PYTHON=sys.executable),
             )
             (wheel,) = dist.iterdir()
-            versions = "cp310.cp311.cp312.cp313.cp314.cp39"  # sorted, and not PyPy's
+            versions = "cp310.cp311.cp312.cp313.cp314.cp315.cp39"  # sorted, and not PyPy's
             self.assertRegex(wheel.name, rf"^onceflight-[\d.]+-{versions}-none-(manylinux|linux|macosx)\w+\.whl$")
 
             bare = Path(folder) / "venv"
