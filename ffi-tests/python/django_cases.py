@@ -631,10 +631,12 @@ class Tables(TransactionTestCase):
 
     def test_a_transaction_begins_with_its_first_write(self):
         """On SQLite, an earlier BEGIN would block other writers for the whole view."""
+        connection.ensure_connection()
+        wrappers = list(connection.execute_wrappers)
         response = self.client.post("/late/", headers={"Idempotency-Key": "k1"})
         self.assertEqual(response.json(), [False, False, True, True] if connection.vendor == "sqlite" else [])
         self.assertEqual(Order.objects.count(), 1, "the other one was rolled back")
-        self.assertEqual(connection.execute_wrappers, [])
+        self.assertEqual(connection.execute_wrappers, wrappers)
 
     test_a_route_key_is_released_again_in_a_second_test = test_a_route_key_is_released_between_tests
 

@@ -2,15 +2,18 @@
 
 Before version 3.51.3, SQLite can corrupt a file if a checkpoint races with a write on another connection: see
 https://sqlite.org/wal.html#the_wal_reset_bug. This module therefore disables automatic checkpoints, and occasionally
-runs one on a thread that holds the write lock.
+runs one while it holds the write lock. After a request, a background thread does that. A worker serves no requests, so
+it runs the checkpoint itself between two transactions. On another thread, the lock would fail the worker's next
+transaction that reads before it writes.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import sqlite3
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from threading import Thread
 from typing import Any
 
@@ -19,6 +22,14 @@ from ..statements import sql
 HAS_WAL_RESET_BUG = sqlite3.sqlite_version_info < (3, 51, 3)
 CHECK_INTERVAL = 5.0  # seconds
 MAX_WAL_LEN = 4 << 20  # bytes
+LOCK_TIMEOUT = 1.0  # seconds
+
+# These limits apply to a checkpoint that delays the application's next statement.
+INLINE_CHECK_INTERVAL = 1.0  # seconds
+INLINE_MAX_WAL_LEN = 16 << 20  # bytes
+INLINE_LOCK_TIMEOUT = 0.05  # seconds
+
+_READS = re.compile(r"\s*(SELECT|EXPLAIN|PRAGMA)\b", re.IGNORECASE)
 
 
 class Checkpointer:
@@ -27,29 +38,60 @@ class Checkpointer:
     def __init__(self) -> None:
         self._file = ""
         self._next_check = 0.0
+        self._next_inline_check = 0.0
 
-    def disable_autocheckpoint(self, cursor: Any) -> None:
-        """Disables automatic checkpoints on the cursor's connection."""
-        if HAS_WAL_RESET_BUG:
-            cursor.execute(sql("sqlite:", "connection"))
-            cursor.execute("PRAGMA database_list")
-            self._file = cursor.fetchone()[2]
+    def disable_autocheckpoint(self, cursor: Any) -> bool:
+        """Disables automatic checkpoints on the cursor's connection. Returns whether it needs manual ones."""
+        if not HAS_WAL_RESET_BUG:
+            return False
+        cursor.execute(sql("sqlite:", "connection"))
+        cursor.execute("PRAGMA database_list")
+        self._file = cursor.fetchone()[2]
+        return bool(self._file)
 
     def checkpoint_if_large(self) -> None:
         """Starts a checkpoint if the WAL is large. Call it after anything that may have written."""
         if self._file and time.monotonic() >= self._next_check:
             self._next_check = time.monotonic() + CHECK_INTERVAL
-            try:
-                is_large = os.stat(f"{self._file}-wal").st_size >= MAX_WAL_LEN
-            except OSError:  # There is no WAL file.
-                return
-            if is_large:
+            if self._wal_len() >= MAX_WAL_LEN:
                 Thread(target=checkpoint, args=(self._file,), name="onceflight-log").start()
 
+    def claim_inline_checkpoint(self) -> bool:
+        """Returns whether the caller should call ``checkpoint_inline``. Call it only between two transactions."""
+        now = time.monotonic()
+        if not self._file or now < self._next_inline_check:
+            return False
+        self._next_inline_check = now + INLINE_CHECK_INTERVAL
+        return self._wal_len() >= INLINE_MAX_WAL_LEN
 
-def checkpoint(file: str) -> None:
+    def checkpoint_inline(self) -> None:
+        """Runs a checkpoint on this thread. Like that of an automatic checkpoint, its failure is ignored."""
+        with suppress(sqlite3.Error):
+            checkpoint(self._file, INLINE_LOCK_TIMEOUT)
+        # The interval starts again, so that a slow checkpoint is not followed by another one immediately.
+        self._next_inline_check = time.monotonic() + INLINE_CHECK_INTERVAL
+
+    def _wal_len(self) -> int:
+        try:
+            return os.stat(f"{self._file}-wal").st_size
+        except OSError:  # There is no WAL file.
+            return 0
+
+
+def begins_write(driver: Any, statement: str) -> bool:
+    """Returns whether the statement is a ``BEGIN``, or a write outside a transaction.
+
+    A process that only reads must not run checkpoints, because its write lock could fail a sole writer's transaction.
+    """
+    try:
+        return not driver.in_transaction and not _READS.match(statement)
+    except (AttributeError, sqlite3.Error):  # The connection is closed, which the statement itself will report.
+        return False
+
+
+def checkpoint(file: str, timeout: float = LOCK_TIMEOUT) -> None:
     """Runs a checkpoint while holding the write lock, or skips it if another connection is writing."""
-    with closing(_connect(file)) as writer, closing(_connect(file)) as checkpointer:
+    with closing(_connect(file, timeout)) as writer, closing(_connect(file, timeout)) as checkpointer:
         try:
             writer.execute("BEGIN IMMEDIATE")
         except sqlite3.OperationalError:
@@ -58,5 +100,5 @@ def checkpoint(file: str) -> None:
         writer.execute("ROLLBACK")
 
 
-def _connect(file: str) -> sqlite3.Connection:
-    return sqlite3.connect(file, timeout=1, isolation_level=None)
+def _connect(file: str, timeout: float) -> sqlite3.Connection:
+    return sqlite3.connect(file, timeout=timeout, isolation_level=None)

@@ -13,7 +13,7 @@ from django.db.backends.signals import connection_created
 
 from .._once.database import Contention, T, Unavailable, is_contention, restarting_before_write
 from .._once.records import Records, Reply, Values
-from .._once.sqlite_wal import Checkpointer
+from .._once.sqlite_wal import Checkpointer, begins_write
 from .conf import database
 
 _PARAMETER = re.compile(r"(?<![:\w]):([a-z_]+)")
@@ -126,7 +126,16 @@ _checkpointer = Checkpointer()
 def _disable_autocheckpoint(connection: Any, **_: Any) -> None:
     if connection.vendor == "sqlite" and connection.alias == database():
         with closing(connection.connection.cursor()) as cursor:
-            _checkpointer.disable_autocheckpoint(cursor)
+            needs_checkpoints = _checkpointer.disable_autocheckpoint(cursor)
+        if needs_checkpoints and _checkpoint_before_write not in connection.execute_wrappers:
+            # The wrapper goes first, because an enclosing `execute_wrapper` block removes the last one.
+            connection.execute_wrappers.insert(0, _checkpoint_before_write)
+
+
+def _checkpoint_before_write(execute: Any, sql: str, params: Any, many: bool, context: Any) -> Any:
+    if begins_write(context["connection"].connection, sql) and _checkpointer.claim_inline_checkpoint():
+        _checkpointer.checkpoint_inline()
+    return execute(sql, params, many, context)
 
 
 def _checkpoint_if_large(**_: Any) -> None:

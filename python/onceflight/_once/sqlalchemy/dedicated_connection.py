@@ -6,6 +6,8 @@ pool, concurrent requests could exhaust the pool and deadlock.
 
 from __future__ import annotations
 
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from threading import Lock
 from typing import Any, Iterator, List, Optional
@@ -14,12 +16,18 @@ from weakref import WeakKeyDictionary, finalize
 from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.pool import ConnectionPoolEntry, Pool
+from sqlalchemy.util import await_only
 
 from ..._common import fork
-from ..sqlite_wal import Checkpointer
+from .. import sqlite_wal
+from .drivers import in_sqlite_transaction
 
 STALL_TIMEOUT = 2.0
 """If no transaction finishes for this many seconds, the connection counts as stalled, and another one is opened."""
+
+# These are keys of a connection's `info`.
+CHECKPOINTER = "onceflight"
+HAS_COMMITTED = "onceflight.has_committed"
 
 
 class DedicatedConnection:
@@ -75,8 +83,7 @@ def dedicated_connection_of(engine: Engine) -> DedicatedConnection:
         dedicated = by_pool.get(engine.pool)
         if dedicated is None:
             if engine.dialect.driver in ("pysqlite", "aiosqlite"):
-                listen(engine.pool, "checkout", _disable_autocheckpoint)
-                listen(engine.pool, "checkin", _checkpoint_if_large)
+                _manage_checkpoints(engine)
             dedicated = by_pool[engine.pool] = _by_engine[engine] = DedicatedConnection(engine)
             listen(engine, "engine_disposed", _dispose)
             if not engine.dialect.is_async:
@@ -106,13 +113,49 @@ def _after_fork() -> None:
 fork.in_child(_after_fork)
 
 
+def _manage_checkpoints(engine: Engine) -> None:
+    """Installs the checkpoint handling of ``sqlite_wal``."""
+    if sqlite_wal.HAS_WAL_RESET_BUG:
+        listen(engine.pool, "checkout", _disable_autocheckpoint)
+        listen(engine.pool, "checkin", _checkpoint_if_large)
+        listen(engine, "commit", _note_commit)
+        listen(engine, "before_cursor_execute", _checkpoint_before_write)
+
+
 def _disable_autocheckpoint(connection: Any, record: ConnectionPoolEntry, _: object) -> None:
-    if "onceflight" not in record.info:  # This also covers connections that predate the listener.
+    if CHECKPOINTER not in record.info:  # This also covers connections that predate the listener.
         with closing(connection.cursor()) as cursor:
-            record.info["onceflight"] = checkpointer = Checkpointer()
+            record.info[CHECKPOINTER] = checkpointer = sqlite_wal.Checkpointer()
             checkpointer.disable_autocheckpoint(cursor)
 
 
 def _checkpoint_if_large(connection: Any, record: ConnectionPoolEntry) -> None:
-    if "onceflight" in record.info:
-        record.info["onceflight"].checkpoint_if_large()
+    if CHECKPOINTER in record.info:
+        record.info[CHECKPOINTER].checkpoint_if_large()
+
+
+def _note_commit(connection: Connection) -> None:
+    """With ``autocommit=False``, the driver begins the next transaction as part of a commit, so it is never outside
+    one. That transaction holds no lock before its first statement.
+    """
+    if in_sqlite_transaction(connection):
+        connection.info[HAS_COMMITTED] = True
+
+
+def _checkpoint_before_write(connection: Connection, cursor: Any, statement: str, *_: Any) -> None:
+    checkpointer = connection.info.get(CHECKPOINTER)
+    if checkpointer is None:
+        return
+    has_committed = connection.info.pop(HAS_COMMITTED, False)
+    driver = connection.connection.driver_connection
+    is_between_transactions = has_committed or sqlite_wal.begins_write(driver, statement)
+    if not is_between_transactions or not checkpointer.claim_inline_checkpoint():
+        return
+    if not connection.dialect.is_async:
+        checkpointer.checkpoint_inline()
+        return
+    # Only the calling task waits. The loop's own executor may be full of threads that are waiting for this task.
+    executor = ThreadPoolExecutor(1, "onceflight-log")
+    finished = executor.submit(checkpointer.checkpoint_inline)
+    executor.shutdown(wait=False)
+    await_only(asyncio.wrap_future(finished))
