@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs the tests of the table and of @dedupe on free-threaded Python 3.14: free_threaded.sh LIBRARY_DIRECTORY [TEST...]
+# Runs the tests of the table and of the decorators on free-threaded Python 3.14:
+# free_threaded.sh LIBRARY_DIRECTORY [TEST...]
 #
 # The interpreter is $FREE_THREADED_PYTHON, or python3.14t, or else conda-forge's, which micromamba installs in target/.
 set -euo pipefail
@@ -19,11 +20,11 @@ PYTHONPATH=python "$python" -c 'import onceflight, sys; sys.exit("the GIL is ena
 venv=$(mktemp -d)
 trap 'rm -rf "$venv"' EXIT
 "$python" -m venv "$venv"
-"$venv/bin/pip" install -q --disable-pip-version-check pytest
+"$venv/bin/pip" install -q --disable-pip-version-check pytest django fastapi flask httpx httpx2 sqlalchemy
 
-(($#)) || set -- aio cache copies dedupe default_key durations event_log fast_path foreground_generators generators locks \
-    nothing_happened process refresh refresh_arguments run run_many sessions settling stale store store_aio table \
-    typed_json unshareable_results waits
+(($#)) || set -- aio annotations cache copies dedupe default_key durations event_log fast_path foreground_generators \
+    generators locks nothing_happened process refresh refresh_arguments run run_many sessions settling sqlite_wal stale \
+    store store_aio table typed_json unshareable_results waits
 status=0
 for name in "$@"; do
     "$venv/bin/pytest" -q "ffi-tests/python/test_$name.py" || status=1

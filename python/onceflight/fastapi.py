@@ -20,6 +20,7 @@ from typing import Any, Callable, Optional, TypeVar, overload
 from fastapi import Header
 from typing_extensions import Annotated
 
+from ._common.signatures import signature_of
 from ._http.pages import Problem
 from ._once.policy import Key, Policy
 from ._once.starlette.dependencies import user_of, with_hook
@@ -102,7 +103,7 @@ def once(
     policy = Policy(key, atomic, only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorated(view: Callable[..., Any]) -> Callable[..., Any]:
-        signature = inspect.signature(view)
+        signature = signature_of(view)
         if key is None:
             shown = inspect.Parameter(KEY, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=_KeyHeader)
             signature = with_parameter(signature, shown)

@@ -12,12 +12,12 @@ async def pay(request): ...
 
 from __future__ import annotations
 
-import inspect
 from typing import Any, Callable, Optional, TypeVar, overload
 from uuid import uuid4
 
 from starlette.requests import Request
 
+from ._common.signatures import signature_of
 from ._http.pages import Problem
 from ._once.attempts import NO_PROVIDER_KEY
 from ._once.callers import GUEST
@@ -90,7 +90,7 @@ def once(
     policy = Policy(key, atomic, only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorated(view: Callable[..., Any]) -> Callable[..., Any]:
-        return decorate(view, policy, inspect.signature(view))
+        return decorate(view, policy, signature_of(view))
 
     return decorated if view is None else decorated(view)
 

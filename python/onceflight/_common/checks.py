@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import re
 from datetime import timedelta
-from inspect import signature
 from operator import index
 from typing import Any, Callable, Iterable, Tuple, Type, TypeVar, Union
 
 from ..errors import InvalidArgument
+from .signatures import signature_of
 
 URL = re.compile(r"[a-z][a-z0-9+.-]*:", re.ASCII | re.IGNORECASE)
 HEADER = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+", re.ASCII)
@@ -94,8 +94,8 @@ def application(app: Any, takes: int) -> None:
     """Checks that an application accepts this many arguments: 2 in WSGI, 3 in ASGI."""
     function("app", app, "application")
     try:
-        parameters = signature(app, follow_wrapped=False)
-    except Exception:  # Compiled code may have no signature, and annotations may use undefined names.
+        parameters = signature_of(app, follow_wrapped=False)
+    except Exception:  # Compiled code may have no signature.
         return
     try:
         parameters.bind(*range(takes))

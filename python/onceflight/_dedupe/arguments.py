@@ -15,6 +15,7 @@ from inspect import Parameter
 from typing import Any, Callable
 from uuid import UUID
 
+from .._common.signatures import signature_of
 from .._values.names import DEFAULT_KEY, REFERENCE, encode_argument, has_value
 from .owners import number_of, receiver_name
 
@@ -32,7 +33,7 @@ class ArgumentKey:
         self._title = getattr(fn, "__qualname__", None) or repr(fn)
         self._receiver = receiver_name(fn)
         try:
-            declared = list(inspect.signature(fn).parameters.values())
+            declared = list(signature_of(fn).parameters.values())
         except (TypeError, ValueError):  # Some built-in functions have no signature.
             declared = []
         # Annotations are dropped, because this object is pickled when the function is sent to a worker, and annotations

@@ -17,6 +17,7 @@ import weakref
 from typing import Any, Callable, Dict, List, Optional, Tuple
 
 from .._common import fork
+from .._common.signatures import signature_of
 from .._common.warn import warn
 
 VIEWS = (  # Web frameworks create an instance of these for each request.
@@ -96,7 +97,7 @@ def receiver_name(fn: Callable[..., Any]) -> str:
     name.
     """
     try:
-        first = next(iter(inspect.signature(fn).parameters), "") if _class_name(fn) else ""
+        first = next(iter(signature_of(fn).parameters), "") if _class_name(fn) else ""
     except (TypeError, ValueError):
         return ""
     return first if first in ("self", "cls") else ""

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import inspect
 from inspect import Parameter, Signature
-from typing import Any, Callable, Iterator, NamedTuple, Optional, Tuple
+from typing import Any, Callable, ForwardRef, Iterator, NamedTuple, Optional, Tuple
 
 from fastapi import params
 from starlette.requests import Request
 from typing_extensions import Annotated, get_args, get_origin
 
 from ..._common import clock
+from ..._common.signatures import signature_of
 from ..._http.rules import OFF, requirement_of
 from ..policy import Policy
 from .endpoint import BEFORE_CHECKS, CHECKED_AT, is_session_type
@@ -30,7 +31,7 @@ SESSIONS = ("session", "db")
 class Dependency(NamedTuple):
     name: str
     kind: Any
-    """The annotation without ``Annotated``, or None."""
+    """The annotation without ``Annotated``, or None if it is missing or undefined."""
 
     @property
     def is_session(self) -> bool:
@@ -69,10 +70,10 @@ def _keyword_only(parameter: Parameter) -> Parameter:
 
 
 def _dependencies(view: Callable[..., Any]) -> Iterator[Dependency]:
-    for parameter in inspect.signature(view).parameters.values():
+    for parameter in signature_of(view).parameters.values():
         kind, *metadata = _annotation(view, parameter)
         if any(isinstance(marker, params.Depends) for marker in (*metadata, parameter.default)):
-            yield Dependency(parameter.name, kind)
+            yield Dependency(parameter.name, None if isinstance(kind, ForwardRef) else kind)
 
 
 def _annotation(call: Callable[..., Any], parameter: Parameter) -> Tuple[Any, ...]:

@@ -15,6 +15,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ..._asgi_response import encoded
+from ..._common.signatures import signature_of
 from ..._http.rules import NOT_EXECUTED, Answer, Refused
 from ...errors import NothingHappened
 from ..policy import DECLARED, POLICY, Policy
@@ -38,7 +39,7 @@ def decorate(
     if inspect.isgeneratorfunction(view) or inspect.isasyncgenfunction(view):
         raise TypeError(f"@once can't decorate {view.__qualname__}, which yields: return a StreamingResponse")
     variable = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
-    signature = inspect.signature(view)
+    signature = signature_of(view)
     required = [name for name, each in signature.parameters.items() if each.kind not in variable]
 
     @wraps(view)
