@@ -355,6 +355,44 @@ class Applications(Case):
         self.assertEqual(last, {"type": "http.disconnect"})
 
     @bounded
+    async def test_outer_middleware_sees_what_they_add_to_the_scope(self):
+        async def app(scope, receive, send):
+            scope["route"] = "/pay"
+            await respond(send)
+            scope["error"] = "after the response"
+            raise LookupError
+
+        async def send(message):
+            routes.append(outer.get("route"))
+            outer["client"] = "changed by outer middleware"
+
+        with self.assertWarnsRegex(UserWarning, "disabled"):
+            disabled = Idempotency(app, self.url, disabled=True)
+        preflight = self.scope("OPTIONS", headers=[(b"access-control-request-headers", b"idempotency-key")])
+        served = self.idempotency(app)
+        for middleware, original in ((served, self.scope()), (disabled, self.scope()), (served, preflight)):
+            outer, routes = {**original, "client": "original"}, []
+            with self.assertRaises(LookupError):
+                await middleware(outer, receiving(b"payload"), send)
+            self.assertEqual(set(routes), {"/pay"})
+            added = {"route": "/pay", "error": "after the response", "client": "changed by outer middleware"}
+            self.assertEqual(outer, {**original, **added})
+
+    @bounded
+    async def test_messages_that_are_not_part_of_the_response_reach_the_server(self):
+        async def app(scope, receive, send):
+            for name in scope["extensions"]:
+                await send({"type": name})
+            await respond(send)
+
+        async def send(message):
+            types.append(message["type"])
+
+        names, types = ["http.response.debug", "http.response.early_hint", "http.response.push"], []
+        await self.idempotency(app)(self.scope(extensions=dict.fromkeys(names, {})), receiving(b"payload"), send)
+        self.assertEqual(types, [*names, "http.response.start", "http.response.body"])
+
+    @bounded
     async def test_a_response_that_is_kept_is_not_compressed(self):
         async def app(scope, receive, send):
             seen.append([value for name, value in scope["headers"] if name == b"accept-encoding"])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Awaitable, Callable, List, MutableMapping, Optional, Tuple
+from typing import Any, Awaitable, Callable, Dict, List, MutableMapping, Optional, Tuple
 
 from ._http.rules import BROKE_OFF, Answer, Headers
 from ._http.recording import Keeper, OnChunk, Recording, has_no_length
@@ -20,6 +20,9 @@ Aside = Callable[[Callable[[], Any]], Awaitable[Any]]
 
 BODY = "http.response.body"
 
+UNRECORDED = frozenset(("http.response.debug", "http.response.early_hint", "http.response.push"))
+"""The messages of these extensions are not part of the response, so they go straight to the server."""
+
 
 class Collector:
     """What an application speaks to in the server's place. ``send`` returns True with the last message: then ``end`` is due."""
@@ -34,6 +37,9 @@ class Collector:
         """The client has the head."""
 
     async def send(self, message: Message) -> bool:
+        if message["type"] in UNRECORDED:
+            await self._client.send(message)
+            return False
         if message["type"] != self._awaited:
             raise RuntimeError(f"the application sent {message['type']}, not {self._awaited}")
         if self._client.is_overdue:
@@ -125,6 +131,14 @@ def changed(change: Callable[[Answer], Answer], send: Send) -> Send:
         await send(message)
 
     return tell_changed
+
+
+def supported_extensions(scope: Scope) -> Dict[str, Any]:
+    """Returns the server's extensions without those that send a response as anything but bytes, such as a file path."""
+    extensions = scope.get("extensions") or {}
+    return {
+        name: value for name, value in extensions.items() if name in UNRECORDED or not name.startswith("http.response.")
+    }
 
 
 def header_of(scope: Scope, name: str) -> Optional[str]:

@@ -39,9 +39,11 @@ from urllib.parse import unquote_to_bytes
 from ._http import cors as _cors
 from ._http import django_users as _django
 from ._asgi_response import App, Client, Collector, Message, Receive, Scope, Send, changed, head, header_of, tell
+from ._asgi_response import supported_extensions
 from ._http_middleware import EXECUTION, Execution, Keep, LeadKeeper, Middleware, Requirement, known_as, verified
 from ._http.rules import INCOMPLETE, NOT_EXECUTED, Answer, Keyed, Refused, key_of
 from ._http.pages import Problem
+from ._http.scope_copy import ScopeCopy
 from ._request import make_http_request
 from .errors import NothingHappened, OnceflightError, StoreFailed, Timeout
 from .outcome import Begun, Lead
@@ -135,7 +137,10 @@ class Idempotency(Middleware[App, Scope]):
             has_execution = isinstance(checked, Execution)
             if has_execution or not checked or header is None:
                 passed = changed(partial(self._passed, scope, method, has_execution), send)
-                return await self._app({**scope, EXECUTION: checked} if has_execution else scope, receive, passed)
+                if not has_execution:
+                    return await self._app(scope, receive, passed)
+                with ScopeCopy(scope, {EXECUTION: checked}, passed) as inner:
+                    return await self._app(inner.scope, receive, inner.send)
             body = await self._read(scope, header, receive)
             caller = self._principal(scope)
             if isawaitable(caller):
@@ -147,7 +152,9 @@ class Idempotency(Middleware[App, Scope]):
         if isinstance(begun, Answer):
             await tell(await self._readable(scope, begun), method, send)
         else:
-            await self._lead(keyed, *begun, scope, body, receive, send)
+            lead, execution = begun
+            with ScopeCopy(scope, _leader_entries(scope, execution), send) as inner:
+                await self._lead(keyed, lead, inner.scope, body, receive, inner.send)
 
     async def _allow(self, asked: str, scope: Scope, receive: Receive, send: Send) -> None:
         """Has the application answer a preflight request, and allows a key beside what it allows."""
@@ -155,7 +162,8 @@ class Idempotency(Middleware[App, Scope]):
         headers = [pair for pair in scope["headers"] if pair[0] != HEADERS_ASKED]
         if others:
             headers.append((HEADERS_ASKED, others.encode("latin-1")))
-        await self._app({**scope, "headers": headers}, receive, changed(partial(self._cors.allow, keys), send))
+        with ScopeCopy(scope, {"headers": headers}, changed(partial(self._cors.allow, keys), send)) as inner:
+            await self._app(inner.scope, receive, inner.send)
 
     async def _readable(self, scope: Scope, answer: Answer) -> Answer:
         """The answer as a page of another origin may read it."""
@@ -255,7 +263,6 @@ class Idempotency(Middleware[App, Scope]):
         self,
         keyed: Keyed,
         lead: Lead,
-        execution: Execution,
         scope: Scope,
         body: bytes,
         receive: Receive,
@@ -264,28 +271,31 @@ class Idempotency(Middleware[App, Scope]):
         """Executes a request in a task of its own, which isn't cancelled with this one."""
         loop = asyncio.get_running_loop()
         whole: asyncio.Future[Optional[Answer]] = loop.create_future()  # None: it was sent as it came
-        extensions = scope.get("extensions") or {}
-        extensions = {name: extensions[name] for name in extensions if not name.startswith("http.response.")}
-        # The client that gets the response the next time may read no other coding.
-        headers = [pair for pair in scope["headers"] if pair[0] != b"accept-encoding"]
-        headers.append((b"accept-encoding", b"identity"))
-        scope = {**scope, "headers": headers, "extensions": extensions, EXECUTION: execution}
         client, keeper = Client(receive, send, self._finish_within), LeadKeeper(self, scope["method"], keyed, lead)
-        task = loop.create_task(self._execute(keeper, scope, body, whole, client))
+        delivered = asyncio.Event()
+        task = loop.create_task(self._execute(keeper, scope, body, whole, delivered, client))
         self._executions.add(task)
         task.add_done_callback(self._executions.discard)
         try:
             await asyncio.wait((task, whole), return_when=asyncio.FIRST_COMPLETED)
+            answer = whole.result() if whole.done() else None
+            if answer is not None:
+                await tell(answer, scope["method"], send)
         except asyncio.CancelledError:
             client.leave()
             raise
-        answer = whole.result() if whole.done() else None
-        if answer is not None:
-            await tell(answer, scope["method"], send)
+        finally:
+            delivered.set()
         await asyncio.shield(task)
 
     async def _execute(
-        self, keeper: LeadKeeper, scope: Scope, body: bytes, whole: asyncio.Future[Optional[Answer]], client: Client
+        self,
+        keeper: LeadKeeper,
+        scope: Scope,
+        body: bytes,
+        whole: asyncio.Future[Optional[Answer]],
+        delivered: asyncio.Event,
+        client: Client,
     ) -> None:
         aside = partial(self._aside, keeper.lead)
         collector = Collector(scope["method"], keeper, aside, client, keeper.note_chunk)
@@ -293,6 +303,7 @@ class Idempotency(Middleware[App, Scope]):
         async def send(message: Message) -> None:
             if await collector.send(message):
                 whole.set_result(await collector.end(collector.whole()))
+                await delivered.wait()  # Otherwise a background task that blocks the loop would delay the response.
                 client.end()
 
         try:
@@ -321,6 +332,14 @@ class Idempotency(Middleware[App, Scope]):
         if process not in self._threads:
             self._threads[process] = ThreadPoolExecutor(THREADS, "onceflight-asgi")
         return self._threads[process]
+
+
+def _leader_entries(scope: Scope, execution: Execution) -> Dict[str, Any]:
+    """Returns the entries that replace those of a leader's scope."""
+    # The client that gets the response the next time may read no other coding.
+    headers = [pair for pair in scope["headers"] if pair[0] != b"accept-encoding"]
+    headers.append((b"accept-encoding", b"identity"))
+    return {"headers": headers, "extensions": supported_extensions(scope), EXECUTION: execution}
 
 
 def _replaying(body: bytes, client: Client) -> Receive:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from threading import Lock
 from typing import Any, Callable, Mapping, NamedTuple, Optional
 
 from anyio import CancelScope, CapacityLimiter, from_thread, sleep, to_thread
 from starlette.concurrency import run_in_threadpool
 
-from ..._asgi_response import Client, Collector, Message, Receive, Scope, Send
+from ..._asgi_response import Client, Collector, Message, Receive, Scope, Send, supported_extensions
 from ..._asgi_response import tell as send_response
 from ..._http import cors
 from ..._http.rules import NO_RESPONSE, Answer
@@ -93,10 +94,7 @@ class Exchange:
         if not active.work.enter():
             return False
         self._active = active
-        # Without these extensions, the response arrives as bytes and never as a file path.
-        extensions = self._scope.get("extensions") or {}
-        others = {name: value for name, value in extensions.items() if not name.startswith("http.response.")}
-        self._scope["extensions"] = others
+        self._scope["extensions"] = supported_extensions(self._scope)
         return True
 
     def _call_in_thread(self, active: ActiveRequest, endpoint: Callable[[], Any]) -> Any:
@@ -179,7 +177,7 @@ class Exchange:
             self._early_send.cancel()
         await _in_shielded_thread(lambda: active.work.fail(error))
         if isinstance(error, Exception):
-            await self._send_failure(active, self._pending_response)
+            await self._send_failure(active, self._pending_response, error)
         return False
 
     async def _send_early(self, active: ActiveRequest, response: Answer) -> None:
@@ -192,8 +190,8 @@ class Exchange:
         self._active = None
         try:
             unsent = await active.collector.end(response)
-        except Exception:
-            await self._send_failure(active, response)
+        except Exception as error:
+            await self._send_failure(active, response, error)
             raise
         else:
             if unsent is not None and not self._is_sent:
@@ -201,10 +199,17 @@ class Exchange:
         finally:
             active.client.end()
 
-    async def _send_failure(self, active: ActiveRequest, response: Optional[Answer]) -> None:
+    async def _send_failure(self, active: ActiveRequest, response: Optional[Answer], error: Exception) -> None:
         if not active.collector.has_sent and not self._is_sent:
+            _record_in_trace(error)
             rejection = cors.granted(active.work.rejection(NO_RESPONSE), [] if response is None else response.headers)
             await send_response(rejection, self._scope["method"], self._send)
+
+
+def _record_in_trace(error: Exception) -> None:
+    """OpenTelemetry ends a request's span when its response is sent, and ignores an exception that arrives later."""
+    if (trace := sys.modules.get("opentelemetry.trace")) is not None:
+        trace.get_current_span().record_exception(error)
 
 
 async def _in_shielded_thread(call: Callable[[], T]) -> T:
