@@ -17,16 +17,14 @@ Internally, a request passes through these steps (see also ``_once``):
 1. ``Idempotency.run`` claims the key, stores the request's ``Work`` object in the WSGI environ, and calls the view. It
    does not settle the key.
 2. Flask makes the response, and runs ``after_request`` and teardown.
-3. ``_SettlingMiddleware`` takes the ``Work`` from the environ. A ``Collector`` passes the response to ``Work.settle``.
+3. ``SettlingMiddleware`` takes the ``Work`` from the environ. A ``Collector`` passes the response to ``Work.settle``.
 """
 
 from __future__ import annotations
 
-import io
 import logging
-from contextlib import ExitStack
 from functools import lru_cache, wraps
-from typing import Any, Callable, Dict, Iterable, List, Mapping, Optional, Tuple, TypeVar, Union, cast, overload
+from typing import Any, Callable, Dict, Iterable, List, Mapping, Optional, Tuple, TypeVar, Union, overload
 from uuid import uuid4
 
 from flask import (
@@ -41,28 +39,22 @@ from flask import (
 )
 from sqlalchemy import Connection, Engine, create_engine
 from sqlalchemy.orm import Session, sessionmaker
-from werkzeug.exceptions import InternalServerError, RequestEntityTooLarge
-from werkzeug.formparser import FormDataParser
 from werkzeug.wrappers import Response as BaseResponse
-from werkzeug.wsgi import get_input_stream
 
 from ._common.checks import Duration
-from ._http import cors, rules
+from ._http import rules
 from ._http.pages import Document, Page, Problem
-from ._http.rules import VIEW_IN_WORKER, Answer, Headers, Refused, key_of
-from ._once import bodies
+from ._http.rules import VIEW_IN_WORKER, Answer, Refused
 from ._once.attempts import NO_PROVIDER_KEY
 from ._once.bodies import Body
 from ._once.callers import GUEST, caller_of
-from ._once.forms import FORM, HAS_KEY, KEY_FIELD, UPLOAD, Html, adjust_headers, has_errors, hidden_field, is_form
+from ._once.flask.requests import caller_session, csrf_field, request_body, request_key
+from ._once.flask.settling import REPLAY, WILL_SETTLE, WORK, FlaskWork, SettlingMiddleware
+from ._once.forms import FORM, HAS_KEY, Html, has_errors, hidden_field, is_form
 from ._once.naming import Head, NamedRequest
 from ._once.options import Options
 from ._once.policy import DECLARED, DEFAULT_POLICY, POLICY, READS, Key, Policy, check_order
-from ._once.readers import NO_SESSION
-from ._once.readers import Session as CallerSession
 from ._once.sqlalchemy.database import SqlalchemyDatabase
-from ._once.sqlalchemy.work import SessionWork
-from ._wsgi_response import App, Collector, Environ, StartResponse, Write, changed, tell
 from .errors import NothingHappened
 from .sqlalchemy import UnknownOutcome, unknown_outcomes
 
@@ -71,16 +63,6 @@ __all__ = ["Idempotency", "NothingHappened", "Problem", "UnknownOutcome", "once"
 View = TypeVar("View", bound=Callable[..., Any])
 
 EXTENSION = "onceflight"
-WORK = "onceflight.work"  # This environ entry exists while a view runs.
-REPLAY = "onceflight.replay"  # This environ entry holds the stored response to replay.
-BODY = "onceflight.body"
-WILL_SETTLE = "onceflight.outside"  # The request has passed through _SettlingMiddleware.
-
-MAX_SEARCHED_FORM_LEN = 500_000
-"""For a view without ``@once``, a form is searched for a key only up to this many bytes. The value is Flask's default
-limit for form data in memory.
-"""
-MAX_FORM_PARTS = 10_000
 
 log = logging.getLogger(__name__)
 
@@ -144,7 +126,7 @@ class Idempotency:
             return self.run(DEFAULT_POLICY, {}, lambda: dispatch(*arguments))
 
         setattr(app, "dispatch_request", dispatch_request)  # noqa: B010 # Type checkers reject assigning a method.
-        setattr(app, "wsgi_app", _SettlingMiddleware(app, app.wsgi_app))  # noqa: B010
+        setattr(app, "wsgi_app", SettlingMiddleware(app, app.wsgi_app))  # noqa: B010
 
     def run(self, policy: Policy, names: Mapping[str, Any], view: Callable[[], Any]) -> Any:
         """Calls the view if its request obtains the lead. Otherwise returns the replay or the rejection."""
@@ -162,7 +144,7 @@ class Idempotency:
         if named is None:
             return view()
         bind, db_session = self._database()
-        work = _FlaskWork(named, policy, SqlalchemyDatabase(bind), db_session)
+        work = FlaskWork(named, policy, SqlalchemyDatabase(bind), db_session)
         work.wait_for_lead()
         if work.early_response is not None:
             if rules.REPLAYED in work.early_response.headers:
@@ -204,19 +186,19 @@ class Idempotency:
             endpoint += f".{request.method.lower()}"
         route, lock, key = policy.route(endpoint, names), policy.lock_name(names), None
         if route is None and request.method not in READS:
-            key = _key(policy)
+            key = request_key(policy)
             length = "" if is_form(request.mimetype) else str(request.content_length or "")
             if not self._options().rules.check(policy.requirement, request.method, key, length, header):
                 if lock is None:
                     return None
                 key = None
-        body = _body() if key is not None or route is not None and request.mimetype == FORM else Body()
+        body = request_body() if key is not None or route is not None and request.mimetype == FORM else Body()
         guest = session.get(GUEST, "")
         caller = caller_of(self.user(), guest, header, key, guest)
         path, query = request.script_root + request.path, request.query_string.decode("latin-1")
         head = Head(request.method, request.scheme, request.host, path, query, header)
-        token = _csrf_field() if header("Accept") else None
-        return NamedRequest(self._options(), head, body, caller, route or key, token, lock, _session())
+        token = csrf_field() if header("Accept") else None
+        return NamedRequest(self._options(), head, body, caller, route or key, token, lock, caller_session())
 
     def user(self) -> Optional[str]:
         """Returns the ID of the logged-in user, or None."""
@@ -303,7 +285,7 @@ def provider_key() -> str:
     """
     if WILL_SETTLE not in request.environ:
         return str(uuid4())  # A test calls the view directly.
-    work: Optional[_FlaskWork] = request.environ.get(WORK)
+    work: Optional[FlaskWork] = request.environ.get(WORK)
     if work is None:
         raise RuntimeError(NO_PROVIDER_KEY)
     return work.provider_key()
@@ -358,99 +340,17 @@ def _methods() -> List[str]:
     return [method for method in accepted if _has_once(view, method)] if _has_once(view, "GET") else accepted
 
 
-# Reading the request
-
-
-def _key(policy: Policy) -> Optional[str]:
-    """Returns the key from the header, or else from the form's hidden field."""
-    header = key_of(request.headers.get)
-    is_short = request.mimetype == FORM and 0 < (request.content_length or 0) <= MAX_SEARCHED_FORM_LEN
-    may_have_field = request.method == "POST" and (is_short or is_form(request.mimetype) and policy.requires_key)
-    return _body().fields.get(KEY_FIELD, header) if may_have_field and not header else header
-
-
-def _body() -> Body:
-    if BODY not in request.environ:
-        request.environ[BODY] = _read_copy() if "stream" not in request.__dict__ else _read_after_csrf()
-    body: Body = request.environ[BODY]
-    return body
-
-
-def _read_copy() -> Body:
-    """Reads a copy of a body that Flask has not parsed yet, so that the view can still set its own size limits."""
-    environ, limit = request.environ, request.max_content_length
-    if limit is not None and (request.content_length or 0) > limit:
-        if key_of(request.headers.get) or not is_form(request.mimetype):
-            return bodies.from_length(request.content_length)
-        raise RequestEntityTooLarge  # The key is inside the oversized body.
-    file = environ["wsgi.input"] = bodies.copy(get_input_stream(environ, max_content_length=limit))
-    try:
-        if request.mimetype != UPLOAD:
-            return bodies.from_bytes(file.read(), request.headers.get("Content-Type", ""))
-        parser = FormDataParser(max_form_memory_size=bodies.MAX_FIELD_LEN, max_form_parts=MAX_FORM_PARTS)
-        _, form, files = parser.parse(file, UPLOAD, request.content_length, request.mimetype_params)
-        with ExitStack() as opened:
-            for _, upload in files.items(multi=True):
-                opened.callback(upload.close)
-            return _from_form(form, files)
-    except RequestEntityTooLarge:
-        return bodies.from_length(request.content_length)
-    finally:
-        file.seek(0)
-
-
-def _read_after_csrf() -> Body:
-    """Reads a body that a CSRF check may have parsed already."""
-    if request.mimetype == UPLOAD:
-        return _from_form(request.form, request.files)
-    body = request.get_data()
-    if not body and request.mimetype == FORM:
-        return _from_form(request.form, request.files)
-    request.__dict__["stream"] = io.BytesIO(body)
-    return bodies.from_bytes(body, request.headers.get("Content-Type", ""))
-
-
-def _from_form(form: Any, files: Any) -> Body:
-    named = [(name, file.filename or "", file.stream) for name, file in files.items(multi=True)]
-    return bodies.from_form(form.items(multi=True), named)
-
-
-def _session() -> CallerSession:
-    """Returns access to the caller's session. It refers to the session object instead of Flask's proxy, because the
-    response is stored after the request context has ended.
-    """
-    interface, current = current_app.session_interface, cast(Any, session)._get_current_object()
-    if interface.is_null_session(current):
-        return NO_SESSION
-
-    def incoming() -> Mapping[str, Any]:
-        # A modified session is loaded again, because a hook may have written a value that differs in each request, such
-        # as the time of the last visit.
-        return (interface.open_session(current_app, request) or {}) if current.modified else current
-
-    return CallerSession(incoming, lambda: current, [interface.get_cookie_name(current_app)])
-
-
-def _csrf_field() -> str:
-    """Returns the CSRF field that Flask-WTF requires in each form."""
-    if "csrf" not in current_app.extensions:
-        return ""
-    from flask_wtf.csrf import generate_csrf
-
-    return f'<input type="hidden" name="csrf_token" value="{generate_csrf()}">'
-
-
 # Observing the response
 
 
 def _detect_form_errors(app: Flask, context: Dict[str, Any], **_: Any) -> None:
-    work: Optional[_FlaskWork] = request.environ.get(WORK) if request else None
+    work: Optional[FlaskWork] = request.environ.get(WORK) if request else None
     if work is not None and has_errors(context.values()):
         work.shows_errors = True
 
 
 def _note_message(app: Flask, category: str, **_: Any) -> None:
-    work: Optional[_FlaskWork] = request.environ.get(WORK)
+    work: Optional[FlaskWork] = request.environ.get(WORK)
     if work is not None:
         work.flashed |= {category}
         # A view with such a message usually redirects to the form, where the customer tries another card.
@@ -467,83 +367,3 @@ def _is_response(value: Any) -> bool:
 
 def _response(answer: Answer) -> Response:
     return Response(answer.body, answer.code, answer.headers)
-
-
-class _SettlingMiddleware:
-    """Wraps the application, so that the key is settled after the response is complete and the database sessions are
-    closed.
-    """
-
-    def __init__(self, flask: Flask, app: App) -> None:
-        self._flask, self._app = flask, app
-
-    def __call__(self, environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
-        is_for_proxy = "HTTP_ONCEFLIGHT_ATTEMPT" in environ
-        start_response = changed(lambda head: adjust_headers(head, HAS_KEY in environ, is_for_proxy), start_response)
-        environ[WILL_SETTLE] = True
-        started: List[Tuple[str, Headers]] = []
-
-        def begin(status: str, headers: Headers, *exc_info: Any) -> Write:
-            if WORK not in environ and REPLAY not in environ:
-                return start_response(status, headers, *exc_info)
-            started[:] = [(status, headers)]
-            return _no_write
-
-        try:
-            chunks = self._app(environ, begin)
-        except BaseException as error:
-            work: Optional[_FlaskWork] = environ.pop(WORK, None)
-            if work is not None:
-                work.fail(error)
-            raise
-        work = environ.pop(WORK, None)
-        if work is not None:
-
-            def application(_: Environ, start_collecting: StartResponse) -> Iterable[bytes]:
-                start_collecting(*started[0])
-                return chunks
-
-            work.flask, work.environ = self._flask, environ
-            return Collector(environ, start_response, work).collect(application)
-        replay: Optional[Answer] = environ.pop(REPLAY, None)
-        # The stored response is sent instead of Flask's version of it, so it keeps its original session cookie.
-        if replay is not None:
-            getattr(chunks, "close", lambda: None)()
-            return tell(cors.granted(replay, started[0][1]), environ, start_response)
-        return chunks
-
-
-class _FlaskWork(SessionWork):
-    """Replaces Flask's default 500 page with one that warns that the customer may have paid."""
-
-    flashed: frozenset[str] = frozenset()
-    """The categories of the messages that the view has flashed."""
-    flask: Flask
-    environ: Environ
-    """``settle`` needs the app and the environ, because it runs after Flask has left the request context."""
-    _streams = False
-
-    def begin(self, head: Answer) -> Answer:
-        self._streams = True
-        return super().begin(head)
-
-    def settle(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> Answer:
-        try:
-            first = super().settle(answer, is_whole=is_whole, signs=signs)
-            if self.error is None or answer.body != _DEFAULT_500_PAGE:
-                return first
-        except Exception:
-            # The headers of a stream have been sent, so only aborting the stream can report the failure.
-            if self._streams or not is_whole:
-                raise
-            self.flask.logger.exception("the view's transaction can't be committed")
-        with self.flask.request_context(self.environ):  # A custom page may need the request context.
-            return cors.granted(self.rejection(rules.NO_RESPONSE), answer.headers)
-
-
-_DEFAULT_500_PAGE = InternalServerError().get_body().encode()
-"""Flask's default 500 page, which doesn't say whether the customer has paid."""
-
-
-def _no_write(chunk: bytes) -> None:
-    raise RuntimeError("Flask returns its responses")

@@ -33,6 +33,6 @@ repeatable view completes the record in its own commit if the isolation level al
 still contain the caller. A key that is a UUID therefore gets an *alias* row, through which a retry finds the record
 even if the caller's identity has changed.
 
-The adapters are ``onceflight.django``, ``onceflight.flask`` and the ``starlette`` subpackage, which also serves
-FastAPI. The last two reach the database through the ``sqlalchemy`` subpackage.
+The adapters are ``onceflight.django``, ``onceflight.flask`` with the ``flask`` subpackage, and the ``starlette``
+subpackage, which also serves FastAPI. The last two reach the database through the ``sqlalchemy`` subpackage.
 """

@@ -1,0 +1,107 @@
+"""Reads the key, the body and the session of the current Flask request."""
+
+from __future__ import annotations
+
+import io
+from contextlib import ExitStack
+from typing import Any, Mapping, Optional, cast
+
+from flask import current_app, request, session
+from werkzeug.exceptions import RequestEntityTooLarge
+from werkzeug.formparser import FormDataParser
+from werkzeug.wsgi import get_input_stream
+
+from ..._http.rules import key_of
+from .. import bodies
+from ..bodies import Body
+from ..forms import FORM, KEY_FIELD, UPLOAD, is_form
+from ..policy import Policy
+from ..readers import NO_SESSION
+from ..readers import Session as CallerSession
+
+BODY = "onceflight.body"
+
+MAX_SEARCHED_FORM_LEN = 500_000
+"""For a view without ``@once``, a form is searched for a key only up to this many bytes. The value is Flask's default
+limit for form data in memory.
+"""
+MAX_FORM_PARTS = 10_000
+
+
+def request_key(policy: Policy) -> Optional[str]:
+    """Returns the key from the header, or else from the form's hidden field."""
+    header = key_of(request.headers.get)
+    is_short = request.mimetype == FORM and 0 < (request.content_length or 0) <= MAX_SEARCHED_FORM_LEN
+    may_have_field = request.method == "POST" and (is_short or is_form(request.mimetype) and policy.requires_key)
+    return request_body().fields.get(KEY_FIELD, header) if may_have_field and not header else header
+
+
+def request_body() -> Body:
+    if BODY not in request.environ:
+        request.environ[BODY] = _read_copy() if "stream" not in request.__dict__ else _read_after_csrf()
+    body: Body = request.environ[BODY]
+    return body
+
+
+def _read_copy() -> Body:
+    """Reads a copy of a body that Flask has not parsed yet, so that the view can still set its own size limits."""
+    environ, limit = request.environ, request.max_content_length
+    if limit is not None and (request.content_length or 0) > limit:
+        if key_of(request.headers.get) or not is_form(request.mimetype):
+            return bodies.from_length(request.content_length)
+        raise RequestEntityTooLarge  # The key is inside the oversized body.
+    file = environ["wsgi.input"] = bodies.copy(get_input_stream(environ, max_content_length=limit))
+    try:
+        if request.mimetype != UPLOAD:
+            return bodies.from_bytes(file.read(), request.headers.get("Content-Type", ""))
+        parser = FormDataParser(max_form_memory_size=bodies.MAX_FIELD_LEN, max_form_parts=MAX_FORM_PARTS)
+        _, form, files = parser.parse(file, UPLOAD, request.content_length, request.mimetype_params)
+        with ExitStack() as opened:
+            for _, upload in files.items(multi=True):
+                opened.callback(upload.close)
+            return _from_form(form, files)
+    except RequestEntityTooLarge:
+        return bodies.from_length(request.content_length)
+    finally:
+        file.seek(0)
+
+
+def _read_after_csrf() -> Body:
+    """Reads a body that a CSRF check may have parsed already."""
+    if request.mimetype == UPLOAD:
+        return _from_form(request.form, request.files)
+    body = request.get_data()
+    if not body and request.mimetype == FORM:
+        return _from_form(request.form, request.files)
+    request.__dict__["stream"] = io.BytesIO(body)
+    return bodies.from_bytes(body, request.headers.get("Content-Type", ""))
+
+
+def _from_form(form: Any, files: Any) -> Body:
+    named = [(name, file.filename or "", file.stream) for name, file in files.items(multi=True)]
+    return bodies.from_form(form.items(multi=True), named)
+
+
+def caller_session() -> CallerSession:
+    """Returns access to the caller's session. It refers to the session object instead of Flask's proxy, because the
+    response is stored after the request context has ended.
+    """
+    interface, current = current_app.session_interface, cast(Any, session)._get_current_object()
+    if interface.is_null_session(current):
+        return NO_SESSION
+
+    def incoming() -> Mapping[str, Any]:
+        # A modified session is loaded again, because a hook may have written a value that differs in each request, such
+        # as the time of the last visit.
+        return (interface.open_session(current_app, request) or {}) if current.modified else current
+
+    return CallerSession(incoming, lambda: current, [interface.get_cookie_name(current_app)])
+
+
+def csrf_field() -> str:
+    """Returns the CSRF field that Flask-WTF requires in each form."""
+    if "csrf" not in current_app.extensions:
+        return ""
+    from flask_wtf.csrf import generate_csrf
+
+    return f'<input type="hidden" name="csrf_token" value="{generate_csrf()}">'
