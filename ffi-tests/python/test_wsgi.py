@@ -62,6 +62,16 @@ class App:
         return [execution.attempt for execution, _ in self.executions]
 
 
+def closing_generator(app):
+    """A middleware that closes the response while its own is being iterated, as tracing middleware does."""
+
+    def middleware(environ, start_response):
+        with contextlib.closing(app(environ, start_response)) as response:
+            yield from response
+
+    return middleware
+
+
 class Case(Sqlite, unittest.TestCase):
     def setUp(self):
         super().setUp()
@@ -387,6 +397,51 @@ class Responses(Case):
         closed = []
         self.replays(app)
         self.assertEqual(closed, [True])
+
+    def with_failing_close(self, length="5"):
+        """Returns an application whose ``close()`` raises. It counts its executions in ``self.executions``."""
+
+        class Body(list):
+            def close(self):
+                raise ConnectionError("the mail server is down")
+
+        def app(environ, start_response):
+            self.executions += 1
+            start_response("201 Created", [("Content-Length", length)])
+            return Body([b"saved"])
+
+        self.executions = 0
+        return app
+
+    def check_the_response_precedes_a_failing_close(self, app):
+        served, heads = self.idempotency(app), []
+        environ = {"REQUEST_METHOD": "POST", "PATH_INFO": "/pay", "HTTP_IDEMPOTENCY_KEY": self.sent_key}
+        setup_testing_defaults(environ)
+        response = served(environ, lambda status, headers: heads.append(status))
+        self.assertEqual((heads, b"".join(response)), (["201 Created"], b"saved"))
+        self.assertTrue(self.ask(served, body=b"").replayed, "the key is settled although nobody has closed")
+        self.assertRaisesRegex(ConnectionError, "mail server", response.close)
+        self.assertEqual((self.ask(served, body=b"").body, self.executions), (b"saved", 1))
+
+    def test_a_response_is_stored_and_sent_before_close(self):
+        self.check_the_response_precedes_a_failing_close(self.with_failing_close())
+
+    def test_a_generator_that_fails_after_a_complete_body_keeps_its_response(self):
+        self.check_the_response_precedes_a_failing_close(closing_generator(self.with_failing_close()))
+
+    def test_a_generator_that_fails_in_an_incomplete_body_loses_its_response(self):
+        served = self.idempotency(closing_generator(self.with_failing_close(length="6")))
+        for _ in range(2):
+            self.assertRaises(ConnectionError, self.ask, served)
+        self.assertEqual(self.executions, 2)
+
+    def test_a_response_is_closed_if_the_server_rejects_its_headers(self):
+        def reject(*head):
+            raise ValueError
+
+        served = self.idempotency(self.with_failing_close())
+        with self.assertRaisesRegex(ConnectionError, "mail server"):
+            served({"REQUEST_METHOD": "POST", "HTTP_IDEMPOTENCY_KEY": self.sent_key}, reject)
 
     def test_an_error_page_takes_the_place_of_what_was_begun(self):
         def app(environ, start_response):

@@ -1,4 +1,7 @@
-"""An application's response: whole before anything is sent, unless it has no length, or is too large to keep."""
+"""An application's response: whole before anything is sent, unless it has no length, or is too large to keep.
+
+A response is stored and sent before it is closed, because ``close()`` runs hooks that may be slow or may fail.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,7 @@ from wsgiref.util import FileWrapper
 
 from ._http.rules import Answer, Headers
 from ._http.recording import Keeper, OnChunk, Recording, Stream, has_no_length
+from .errors import NothingHappened
 
 Environ = Dict[str, Any]
 Write = Callable[[bytes], object]
@@ -51,6 +55,48 @@ def _is_buffered(returned: Iterable[bytes]) -> bool:
     return isinstance(returned, (list, tuple)) or getattr(returned, "streaming", None) is False
 
 
+class Closer:
+    """Closes an application's response once. An error that occurs after the body is complete is raised only when the
+    server closes the response, so that it is reported and the client still gets the response."""
+
+    def __init__(self, response: Iterable[bytes] = ()) -> None:
+        self.response = response
+        self.error: Optional[Exception] = None
+
+    def close_early(self) -> None:
+        try:
+            self.close()
+        except Exception as error:
+            self.error = error
+
+    def close(self) -> None:
+        response, self.response = self.response, ()
+        error, self.error = self.error, None
+        if hasattr(response, "close"):
+            response.close()
+        if error is not None:
+            raise error
+
+
+class WholeBody(List[bytes]):
+    """A complete body, through which the server closes the application's response."""
+
+    def __init__(self, chunks: Iterable[bytes], close: Callable[[], object]) -> None:
+        super().__init__(chunks)
+        self.close = close
+
+
+class ChainedBody:
+    """The chunks that were already read from a response, followed by the rest."""
+
+    def __init__(self, first: List[bytes], rest: Iterator[bytes], close: Callable[[], object]) -> None:
+        self._chunks = chain(first, rest)
+        self.close = close
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self._chunks
+
+
 class Collector:
     """What an application speaks to in the server's place."""
 
@@ -63,28 +109,29 @@ class Collector:
         self._left_at: Optional[float] = None
         self._send: Optional[Write] = None  # the server's, from when the head is sent
         self._rest: Iterator[bytes] = iter(())
-        self._close: Callable[[], object] = lambda: None
+        self.closer = Closer()
         self._stream: Optional[Stream] = None
 
     def collect(self, app: App) -> Iterable[bytes]:
         """Calls an application, and returns what the server is to send."""
         self._environ["wsgi.file_wrapper"] = FileWrapper  # the server's own may be for sending alone
         try:
-            returned = app(self._environ, self.start_response)
-            self._close = getattr(returned, "close", self._close)
-            try:
-                stream = self._read(returned)
-            except BaseException:
-                self._close()
-                raise
+            returned = self.closer.response = app(self._environ, self.start_response)
+            stream = self._read(returned)
             if stream is not None:
                 return stream
-            self._close()
             answer = self._keeper.settle(self._started().take())
         except BaseException as error:
-            self._keeper.fail(error)
+            try:
+                self.closer.close()
+            finally:
+                self._keeper.fail(error)
             raise
-        return tell(answer, self._environ, self._start_response)
+        try:
+            return WholeBody(tell(answer, self._environ, self._start_response), self.closer.close)
+        except BaseException:
+            self.closer.close()
+            raise
 
     @property
     def has_sent(self) -> bool:
@@ -94,14 +141,27 @@ class Collector:
         """Collects all pieces, or returns them as they come."""
         self._rest = iter(returned)
         while self._stream is None:
-            piece = next(self._rest, None)
+            piece = self._next_chunk()
             if piece is None:
                 break
             if self._stream is not None:  # the application has used write() meanwhile
                 self._rest = chain([piece], self._rest)
             elif begun := self._take(piece, is_whole=_is_buffered(returned)):
-                return _Begun(begun, self._stream)
+                return ChainedBody(begun, self._stream, self._stream.close)
         return self._stream
+
+    def _next_chunk(self) -> Optional[bytes]:
+        """Returns None at the end of the body. A middleware that is a generator runs the close hooks here, after its
+        last chunk. A client would have its whole response by then, so their failure doesn't discard the response."""
+        try:
+            return next(self._rest, None)
+        except NothingHappened:
+            raise
+        except Exception as error:
+            if self._stream is not None or not self._began or not self._started().has_declared_length:
+                raise
+            self.closer.error = error
+            return None
 
     def start_response(
         self, status: str, headers: Headers, exc_info: Optional[Tuple[Any, Any, Any]] = None
@@ -146,7 +206,7 @@ class Collector:
         else:
             return []
         rest = iter(lambda: next(self._rest, None), None)
-        self._stream = Stream(rest, lambda: self._close(), self._keeper, recording)
+        self._stream = Stream(rest, self.closer.close, self._keeper, recording)
         self._send = start(head, self._start_response)
         return pieces
 
@@ -154,14 +214,3 @@ class Collector:
         if self._recording is None:
             raise AssertionError("the application hasn't called start_response")
         return self._recording
-
-
-class _Begun:
-    """What was read of a response, and the rest."""
-
-    def __init__(self, begun: List[bytes], rest: Stream) -> None:
-        self._pieces = chain(begun, rest)
-        self.close = rest.close
-
-    def __iter__(self) -> Iterator[bytes]:
-        return self._pieces

@@ -60,6 +60,12 @@ class Recording:
         self._body.write(chunk)
         return True
 
+    @property
+    def has_declared_length(self) -> bool:
+        """Whether the body has reached the length in ``Content-Length``."""
+        lengths = [value.strip() for name, value in self.head.headers if name.lower() == "content-length"]
+        return lengths == [str(self._body.tell())]
+
     def take(self) -> Answer:
         body, self._body = self._body.getvalue(), io.BytesIO()
         return self.head._replace(body=body)

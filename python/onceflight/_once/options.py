@@ -33,6 +33,8 @@ class Options:
         if secret is not None:
             checks.secret("secret", secret)
         self.secret = secret
+        self.has_custom_rejections = callable(page) or document is not None
+        """Whether a function of the application makes the body of a rejection."""
         self.rules = Rules(
             strict_keys=False,
             strip=(),

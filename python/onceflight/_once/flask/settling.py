@@ -1,15 +1,20 @@
-"""Settles the key of a Flask request, after Flask has made the response and run its teardown."""
+"""Settles the key of a Flask request, after Flask has made the response and run its teardown.
+
+The server closes the response after it has sent it. The exception is a session that teardown has left unfinished. A
+close hook may still commit that session, so the response is closed before it is stored.
+"""
 
 from __future__ import annotations
 
-from typing import Any, Iterable, List, Optional, Tuple
+from contextlib import nullcontext
+from typing import Any, Callable, Iterable, List, Optional, Tuple
 
 from flask import Flask
 from werkzeug.exceptions import InternalServerError
 
 from ..._http import cors, rules
 from ..._http.rules import Answer, Headers
-from ..._wsgi_response import App, Collector, Environ, StartResponse, Write, changed, tell
+from ..._wsgi_response import App, ChainedBody, Closer, Collector, Environ, StartResponse, WholeBody, Write, changed, tell
 from ..forms import HAS_KEY, adjust_headers
 from ..sqlalchemy.work import SessionWork
 
@@ -33,13 +38,13 @@ class SettlingMiddleware:
         started: List[Tuple[str, Headers]] = []
 
         def begin(status: str, headers: Headers, *exc_info: Any) -> Write:
+            started[:] = [(status, headers)]
             if WORK not in environ and REPLAY not in environ:
                 return start_response(status, headers, *exc_info)
-            started[:] = [(status, headers)]
             return _no_write
 
         try:
-            chunks = self._app(environ, begin)
+            chunks = _read_until(lambda: bool(started), self._app(environ, begin))
         except BaseException as error:
             work: Optional[FlaskWork] = environ.pop(WORK, None)
             if work is not None:
@@ -52,31 +57,56 @@ class SettlingMiddleware:
                 start_collecting(*started[0])
                 return chunks
 
-            work.flask, work.environ = self._flask, environ
-            return Collector(environ, start_response, work).collect(application)
+            collector = Collector(environ, start_response, work)
+            work.attach(self._flask, environ, collector.closer)
+            return collector.collect(application)
         replay: Optional[Answer] = environ.pop(REPLAY, None)
         # The stored response is sent instead of Flask's version of it, so it keeps its original session cookie.
         if replay is not None:
-            getattr(chunks, "close", lambda: None)()
-            return tell(cors.granted(replay, started[0][1]), environ, start_response)
+            body = tell(cors.granted(replay, started[0][1]), environ, start_response)
+            return WholeBody(body, Closer(chunks).close)
         return chunks
 
 
+def _read_until(has_started: Callable[[], bool], chunks: Iterable[bytes]) -> Iterable[bytes]:
+    """Reads a response until it has started. A middleware that is a generator calls Flask only once it is iterated."""
+    if has_started():
+        return chunks
+    closer = Closer(chunks)
+    first: List[bytes] = []
+    try:
+        rest = iter(chunks)
+        while not has_started() and (chunk := next(rest, None)) is not None:
+            first.append(chunk)
+    except BaseException:
+        closer.close()
+        raise
+    return ChainedBody(first, rest, closer.close)
+
+
 class FlaskWork(SessionWork):
-    """Replaces Flask's default 500 page with one that warns that the customer may have paid."""
+    """Settles after Flask has left the request context. It replaces Flask's default 500 page with one that warns that
+    the customer may have paid.
+    """
 
     flashed: frozenset[str] = frozenset()
     """The categories of the messages that the view has flashed."""
-    flask: Flask
-    environ: Environ
-    """``settle`` needs the app and the environ, because it runs after Flask has left the request context."""
     _streams = False
+
+    def attach(self, flask: Flask, environ: Environ, closer: Closer) -> None:
+        """Provides what ``settle`` needs, once Flask has returned its response."""
+        self._flask = flask
+        self._environ = environ
+        self._closer = closer
+        self._has_left_writes = self.transaction is not None and self.transaction.has_uncommitted_writes
 
     def begin(self, head: Answer) -> Answer:
         self._streams = True
         return super().begin(head)
 
     def settle(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> Answer:
+        if is_whole:
+            self._finish_session()
         try:
             first = super().settle(answer, is_whole=is_whole, signs=signs)
             if self.error is None or answer.body != _DEFAULT_500_PAGE:
@@ -85,9 +115,25 @@ class FlaskWork(SessionWork):
             # The headers of a stream have been sent, so only aborting the stream can report the failure.
             if self._streams or not is_whole:
                 raise
-            self.flask.logger.exception("the view's transaction can't be committed")
-        with self.flask.request_context(self.environ):  # A custom page may need the request context.
+            self._flask.logger.exception("the view's transaction can't be committed")
+        # Only a custom page gets a new request context, because leaving that context runs the teardown again.
+        needs_context = self.request.options.has_custom_rejections
+        with self._flask.request_context(self._environ) if needs_context else nullcontext():
             return cors.granted(self.rejection(rules.NO_RESPONSE), answer.headers)
+
+    def _finish_session(self) -> None:
+        """Lets the close hooks commit an unfinished session. Raises their error if it has left nothing saved, because
+        the response would confirm an order that doesn't exist.
+        """
+        transaction, closer = self.transaction, self._closer
+        if transaction is None:
+            return
+        if transaction.is_unfinished:
+            closer.close_early()
+        if closer.error is not None and self._has_left_writes and not transaction.has_written:
+            error, closer.error = closer.error, None
+            self.fail(error)
+            raise error
 
 
 _DEFAULT_500_PAGE = InternalServerError().get_body().encode()

@@ -101,7 +101,7 @@ class ViewSession:
     @property
     def awaits_commit(self) -> bool:
         """Whether the key can be settled only after the session has committed or closed."""
-        if self._has_uncommitted_writes:
+        if self.has_uncommitted_writes:
             return True
         if self._connection is None or self.has_deferred_commits:
             return False
@@ -109,8 +109,19 @@ class ViewSession:
         # because a SELECT can write through a SQL function.
         if self._committed is None or self._connection is self._database.bind:
             return True
+        return self._may_lock_sqlite
+
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether settling now would discard writes that the application may still commit, or wait for its lock."""
+        if self._changes or self.has_uncommitted_writes:
+            return True
+        return self._connection is not self._database.bind and not self.has_deferred_commits and self._may_lock_sqlite
+
+    @property
+    def _may_lock_sqlite(self) -> bool:
         is_empty = self._late_begin is not None and self._late_begin.is_empty and not self._has_changed_rows
-        return in_sqlite_transaction(self._connection) and not is_empty
+        return self._connection is not None and in_sqlite_transaction(self._connection) and not is_empty
 
     @property
     def _has_changed_rows(self) -> bool:
@@ -118,7 +129,7 @@ class ViewSession:
         return self._connection is not None and rows_changed(self._connection) > self._rows_changed
 
     @property
-    def _has_uncommitted_writes(self) -> bool:
+    def has_uncommitted_writes(self) -> bool:
         session = self._session
         return self._changes is Changes.WRITTEN or bool(session.new or session.dirty or session.deleted)
 
@@ -137,7 +148,7 @@ class ViewSession:
 
     def _end(self, rolls_back: bool, is_streaming: bool) -> None:
         try:
-            if is_streaming and self._has_uncommitted_writes:
+            if is_streaming and self.has_uncommitted_writes:
                 self.make_next_commit_final()
             elif self._deferred is not None:
                 deferred, self._deferred = self._deferred, None
