@@ -38,7 +38,7 @@ from flask import (
     session,
 )
 from sqlalchemy import Connection, Engine, create_engine
-from sqlalchemy.orm import Session, sessionmaker
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from werkzeug.wrappers import Response as BaseResponse
 
 from ._common.checks import Duration
@@ -143,8 +143,11 @@ class Idempotency:
             return _response(refused.answer)
         if named is None:
             return view()
-        bind, db_session = self._database()
+        db = self._db or current_app.extensions.get("sqlalchemy")
+        bind, db_session = self._database(db)
         work = FlaskWork(named, policy, SqlalchemyDatabase(bind), db_session)
+        if isinstance(scoped := getattr(db, "session", db), scoped_session):
+            work.scoped = scoped
         work.wait_for_lead()
         if work.early_response is not None:
             if rules.REPLAYED in work.early_response.headers:
@@ -161,8 +164,7 @@ class Idempotency:
             work.error = error
             raise
 
-    def _database(self) -> Tuple[Union[Engine, Connection], Optional[Session]]:
-        db = self._db or current_app.extensions.get("sqlalchemy")
+    def _database(self, db: Any) -> Tuple[Union[Engine, Connection], Optional[Session]]:
         if isinstance(db, str):
             return self._engine(db), None
         if isinstance(db, Engine):

@@ -6,15 +6,27 @@ close hook may still commit that session, so the response is closed before it is
 
 from __future__ import annotations
 
-from contextlib import nullcontext
-from typing import Any, Callable, Iterable, List, Optional, Tuple
+from contextlib import contextmanager, nullcontext
+from typing import Any, Callable, Iterable, Iterator, List, Optional, Tuple
 
-from flask import Flask
+from flask import Flask, has_app_context
+from sqlalchemy.orm import Session, scoped_session
 from werkzeug.exceptions import InternalServerError
 
 from ..._http import cors, rules
 from ..._http.rules import Answer, Headers
-from ..._wsgi_response import App, ChainedBody, Closer, Collector, Environ, StartResponse, WholeBody, Write, changed, tell
+from ..._wsgi_response import (
+    App,
+    ChainedBody,
+    Closer,
+    Collector,
+    Environ,
+    StartResponse,
+    WholeBody,
+    Write,
+    changed,
+    tell,
+)
 from ..forms import HAS_KEY, adjust_headers
 from ..sqlalchemy.work import SessionWork
 
@@ -91,7 +103,22 @@ class FlaskWork(SessionWork):
 
     flashed: frozenset[str] = frozenset()
     """The categories of the messages that the view has flashed."""
+    scoped: Optional[scoped_session[Session]] = None
+    """The proxy through which the application reaches its session, such as ``db.session``."""
     _streams = False
+
+    @contextmanager
+    def listener_scope(self) -> Iterator[None]:
+        """Makes the proxy refer to the view's session again. After teardown, nothing would remove a new session."""
+        scoped = self.scoped
+        if scoped is None or self._session is None or not has_app_context() or scoped.registry.has():
+            yield
+            return
+        scoped.registry.set(self._session)
+        try:
+            yield
+        finally:
+            scoped.registry.clear()
 
     def attach(self, flask: Flask, environ: Environ, closer: Closer) -> None:
         """Provides what ``settle`` needs, once Flask has returned its response."""

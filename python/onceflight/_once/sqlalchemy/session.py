@@ -28,9 +28,10 @@ from sqlalchemy.sql.expression import ReleaseSavepointClause, RollbackToSavepoin
 from ..work import Work
 from .database import SqlalchemyDatabase, records_on
 from .dedicated_connection import listen
-from .deferred_commits import DeferredCommits
+from .deferred_commits import DeferredCommits, innermost_savepoint
 from .drivers import execute_raw, in_sqlite_transaction, is_autocommit, rows_changed
 from .late_begin import LateBegin
+from .listeners import Listeners, Scope
 
 SAVEPOINTS = SavepointClause, ReleaseSavepointClause, RollbackToSavepointClause
 
@@ -59,7 +60,7 @@ class ViewSession:
     # | DeferredCommits intercepts a rollback | are dropped | | |
     # | the transaction ends | are dropped | BEGUN to FAILED | False |
 
-    def __init__(self, work: Work, database: SqlalchemyDatabase, session: Session) -> None:
+    def __init__(self, work: Work, database: SqlalchemyDatabase, session: Session, listener_scope: Scope) -> None:
         defers = bool(work.policy.atomic or work.policy.is_repeatable)
         self._work, self._database, self._session, self._defers = work, database, session, defers
         transaction = session.get_transaction()
@@ -68,7 +69,10 @@ class ViewSession:
         has_explicit_transaction = (
             transaction is not None and transaction.origin is not SessionTransactionOrigin.AUTOBEGIN
         )
-        self._deferred = DeferredCommits(session, self._connect) if defers and not has_explicit_transaction else None
+        self._deferred: Optional[DeferredCommits] = None
+        if defers and not has_explicit_transaction:
+            listeners = Listeners(session, self, listener_scope, work.request.note)
+            self._deferred = DeferredCommits(session, self._connect, lambda: self.has_uncommitted_writes, listeners)
         self._connection: Optional[Connection] = None
         self._late_begin: Optional[LateBegin] = None
         self._rows_changed = 0  # This is SQLite's count of changed rows at the start of the transaction.
@@ -201,7 +205,7 @@ class ViewSession:
             self._work.note_binding_rows()
 
     def _mark(self, session: Session) -> None:
-        if session.in_nested_transaction():
+        if innermost_savepoint(session) is not None:
             return
         if self._work.response is not None and self.last_commit is None:
             self.last_commit = LastCommit.BEGUN
@@ -214,7 +218,7 @@ class ViewSession:
             self._work.mark(records_on(self._connect()))
 
     def _after_commit(self, session: Session) -> None:
-        if session.in_nested_transaction():
+        if innermost_savepoint(session) is not None:
             return
         # Only a view with ``atomic=False`` expects its rows to survive NothingHappened.
         if self._changes is Changes.WRITTEN and not self._defers and self._work.policy.atomic is None:

@@ -5,8 +5,8 @@ The session may already be in a transaction when the key is claimed, because dep
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import Optional
+from contextlib import nullcontext, suppress
+from typing import ContextManager, Optional
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
@@ -44,6 +44,10 @@ class SessionWork(Work):
         super().__init__(request, policy, database)
         self._session = session
 
+    def listener_scope(self) -> ContextManager[object]:
+        """Surrounds the application's session listeners that run after the view."""
+        return nullcontext()
+
     def claim(self) -> None:
         if self._session is None or self.database.dialect != "sqlite":
             super().claim()
@@ -78,7 +82,7 @@ class SessionWork(Work):
         if has_lock and (self._has_outdated_checks() or self._has_outdated_snapshot()):
             raise LeaseLost
         if self._session is not None:
-            self.transaction = ViewSession(self, self.database, self._session)
+            self.transaction = ViewSession(self, self.database, self._session, self.listener_scope)
             self.transaction.start()
             if has_lock:
                 reload_objects(self._session)

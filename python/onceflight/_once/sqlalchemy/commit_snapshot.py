@@ -1,0 +1,144 @@
+"""Saves what an ``after_commit`` listener would have seen at the application's latest ``commit()``.
+
+A deferred commit reaches the database after the view has returned. By then its objects have expired, the framework has
+closed the session and left the request's context, and the code may run on another thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from concurrent.futures import wait
+from contextlib import ExitStack, contextmanager
+from contextvars import Context, copy_context
+from typing import Any, Callable, Dict, Iterator, List, NamedTuple, Optional
+from weakref import WeakKeyDictionary
+
+from sqlalchemy import inspect
+from sqlalchemy.orm import InstanceState, Session
+
+LOOP_CHECK_INTERVAL = 1.0
+"""The number of seconds between checks that the event loop which has to run a listener still exists."""
+_MISSING = object()
+
+
+class _Queue(NamedTuple):
+    """A collection in which the application may keep jobs for ``after_commit``."""
+
+    container: Dict[Any, Any]
+    name: Any
+    content: Any
+
+
+class CommitSnapshot:
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._context: Optional[Context] = None
+        self._loop: Optional[asyncio.AbstractEventLoop] = None
+        self._attributes: WeakKeyDictionary[InstanceState[Any], Dict[str, Any]] = WeakKeyDictionary()
+        self._objects: List[object] = []  # The identity map is weak, so this list keeps its objects alive.
+        self._queues: List[_Queue] = []
+
+    def save_context(self) -> None:
+        self._context = copy_context()
+        self._loop = _running_loop()
+
+    def save_session(self) -> None:
+        """Saves the loaded attributes, and the collections in ``session.info`` and in the session's own attributes."""
+        session = self._session
+        self._objects.clear()  # Otherwise a view that commits in a loop would accumulate all its objects.
+        self._objects.extend(session.identity_map.values())
+        for instance in self._objects:
+            state: InstanceState[Any] = inspect(instance, raiseerr=True)
+            loaded = {name: value for name, value in state.dict.items() if value is not state}
+            self._attributes.setdefault(state, {}).update(loaded)
+        self._queues = [
+            _Queue(container, name, value.copy())
+            for container in (session.info, vars(session))
+            for name, value in container.items()
+            if isinstance(value, (list, set, dict, deque)) and value and value is not session.info
+        ]
+
+    @contextmanager
+    def keeping_queues(self) -> Iterator[None]:
+        """Restores the collections that the block empties.
+
+        A listener drops all pending jobs at a rollback, although the rows of an earlier ``commit()`` remain.
+        """
+        self._queues = [queue for queue in self._queues if queue.container.get(queue.name)]
+        try:
+            yield
+        finally:
+            for queue in self._queues:
+                if not queue.container.get(queue.name):
+                    queue.container[queue.name] = queue.content.copy()
+
+    def forget_queues(self) -> None:
+        """Prevents the restoration of jobs that a listener may have sent already."""
+        self._queues.clear()
+
+    @contextmanager
+    def restored_objects(self, *, can_query: bool) -> Iterator[None]:
+        """Gives the objects their saved attributes, unless they can load their own.
+
+        A session that can't query is also unable to flush, so it is safe to put its objects back into the identity map.
+        """
+        identity_map = self._session.identity_map
+        with ExitStack() as stack:
+            for state, attributes in list(self._attributes.items()):
+                if state.detached or not can_query:
+                    stack.enter_context(_overridden(state.dict, attributes))
+                is_replaced = state.key is None or state.key in identity_map
+                if state.detached and not (can_query or state.was_deleted or is_replaced):
+                    identity_map.add(state)
+                    stack.callback(identity_map.safe_discard, state)
+            yield
+
+    def run(self, function: Callable[[], None]) -> None:
+        """Calls a function with the saved context variables, on the saved event loop if there is one."""
+        context = copy_context() if self._context is None else self._context
+        before = context.copy()
+        _call_on(self._loop, lambda: context.run(function))
+        # A listener may reset a variable that holds its jobs. The thread's next request must not find the old value.
+        for variable, value in context.items():
+            if before.get(variable, _MISSING) is not value:
+                variable.set(value)
+
+
+@contextmanager
+def _overridden(target: Dict[str, Any], values: Dict[str, Any]) -> Iterator[None]:
+    """Sets the values for the duration of the block. A value that the block assigns is kept."""
+    previous = {name: target.get(name, _MISSING) for name in values}
+    target.update(values)
+    try:
+        yield
+    finally:
+        for name, value in previous.items():
+            if target.get(name, _MISSING) is not values[name]:
+                continue
+            if value is _MISSING:
+                del target[name]
+            else:
+                target[name] = value
+
+
+def _call_on(loop: Optional[asyncio.AbstractEventLoop], function: Callable[[], None]) -> None:
+    """An asynchronous endpoint may use a synchronous session, whose listener then expects to start a task."""
+    if loop is None or loop is _running_loop() or not loop.is_running():
+        return function()
+
+    async def call() -> None:
+        function()
+
+    future = asyncio.run_coroutine_threadsafe(call(), loop)
+    while not wait([future], LOOP_CHECK_INTERVAL).done:
+        if loop.is_closed() and future.cancel():
+            return function()
+    future.result()
+
+
+def _running_loop() -> Optional[asyncio.AbstractEventLoop]:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
