@@ -41,7 +41,7 @@ PYTHON_LINT = """
 MODELS = "cargo test --locked --manifest-path models/Cargo.toml"
 # Only the nightly suite builds these packages, but a new dependency of the library makes their lock files stale.
 LOCKS = """
-    for package in bench fuzz; do
+    for package in bench fuzz examples/openraft_counter; do
         cargo metadata --locked --format-version 1 --manifest-path $package/Cargo.toml >/dev/null
     done"""
 
@@ -371,6 +371,7 @@ NIGHTLY: Sequence[Stage] = [
             Step("python-types", "ffi-tests/python/check_types.sh"),
             Step("free-threaded", "ffi-tests/python/free_threaded.sh $TARGET/release", need=HAS_FREE_THREADED),
             Step("languages", "ffi-tests/languages.sh $TARGET/release"),
+            Step("raft", "scripts/raft_examples.sh $TARGET/release"),
             Step("deny", "PATH=$TARGET/deny/bin:$PATH cargo deny --locked --workspace check licenses bans sources"),
             Step("features", "ffi-tests/install/features.sh"),
             Step("dist", "make dist"),
