@@ -83,6 +83,8 @@ async fn stop() {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
+    // The library logs what no call returns as an error, such as a lease that has expired.
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
     let url = env::var("DATABASE_URL")?;
     let mut config = Config::new();
     config.url = Some(url.clone());

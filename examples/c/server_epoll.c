@@ -12,6 +12,7 @@
 #include <sys/epoll.h>
 
 #include "http.h"
+#include "log.h"
 #include "onceflight.h"
 
 #define WAIT_MS 30000
@@ -215,9 +216,10 @@ static void loop(int stop, int listener)
     while (!stopping || connections != NULL) {
         struct epoll_event ready; /* Only one, because handling it may free the connection of another. */
         onceflight_event event = ONCEFLIGHT_EVENT_INIT;
-        int count = epoll_wait(epoll, &ready, 1, -1);
+        int count = epoll_wait(epoll, &ready, 1, LOG_INTERVAL_MS);
         if (count < 0 && errno != EINTR)
             die("epoll_wait");
+        print_log(0);
         if (count <= 0)
             continue;
         if (ready.data.ptr == &stop_pipe) {
@@ -244,6 +246,7 @@ int main(int count, char **arguments)
     onceflight_options *table_options = onceflight_options_new();
     pthread_t worker;
     options = parse_arguments(count, arguments);
+    print_log(0);
     if (failed(onceflight_options_set_completed_ttl_ms(table_options, options.window_ms)) ||
         failed(onceflight_options_set_max_in_flight(table_options, MAX_JOBS)) ||
         failed(onceflight_table_new(table_options, &table)) || failed(onceflight_queue_new(&queue)))
@@ -261,5 +264,6 @@ int main(int count, char **arguments)
     close(epoll);
     onceflight_queue_free(queue);
     onceflight_table_free(table);
+    print_log(0);
     return 0;
 }

@@ -24,6 +24,7 @@
 
 #include <microhttpd.h>
 
+#include "log.h"
 #include "onceflight.h"
 
 #define WAIT_MS 10000
@@ -200,8 +201,8 @@ int main(int count, char **arguments)
     struct sockaddr_in loopback;
     unsigned long port = 8080;
     struct MHD_Daemon *daemon;
-    sigset_t stop_signals;
-    int i, number;
+    sigset_t stop_signals, pending;
+    int i;
     for (i = 1; i + 1 < count; i += 2) {
         if (strcmp(arguments[i], "--port") == 0)
             port = strtoul(arguments[i + 1], NULL, 10);
@@ -214,11 +215,12 @@ int main(int count, char **arguments)
         fprintf(stderr, "usage: %s [--port N (0: any)] [--store URL]\n", arguments[0]);
         return 2;
     }
+    print_log(0);
     if (failed(onceflight_options_set_completed_ttl_ms(options, TTL_MS)) ||
         failed(onceflight_table_open(store, options, &table)))
         return 1;
     onceflight_options_free(options);
-    /* Block these signals in all threads, so that sigwait receives them. */
+    /* Block these signals in all threads, so that they stay pending until this thread looks. */
     sigemptyset(&stop_signals);
     sigaddset(&stop_signals, SIGTERM);
     sigaddset(&stop_signals, SIGINT);
@@ -236,8 +238,12 @@ int main(int count, char **arguments)
     }
     printf("listening on 127.0.0.1:%u\n", (unsigned)MHD_get_daemon_info(daemon, MHD_DAEMON_INFO_BIND_PORT)->port);
     fflush(stdout);
-    sigwait(&stop_signals, &number);
+    do {
+        print_log(LOG_INTERVAL_MS);
+        sigpending(&pending);
+    } while (!sigismember(&pending, SIGTERM) && !sigismember(&pending, SIGINT));
     MHD_stop_daemon(daemon);
     onceflight_table_free(table);
+    print_log(0);
     return 0;
 }

@@ -8,6 +8,7 @@
 #include <pthread.h>
 
 #include "http.h"
+#include "log.h"
 #include "onceflight.h"
 
 #define WAIT_MS 30000
@@ -107,6 +108,7 @@ int main(int count, char **arguments)
     onceflight_options *table_options = onceflight_options_new();
     struct pollfd watched[2];
     options = parse_arguments(count, arguments);
+    print_log(0);
     if (failed(onceflight_options_set_completed_ttl_ms(table_options, options.window_ms)) ||
         failed(onceflight_table_new(table_options, &table)))
         return 1;
@@ -117,8 +119,9 @@ int main(int count, char **arguments)
     watched[0].events = watched[1].events = POLLIN;
     for (;;) {
         int fd;
-        if (poll(watched, 2, -1) < 0 && errno != EINTR)
+        if (poll(watched, 2, LOG_INTERVAL_MS) < 0 && errno != EINTR)
             die("poll");
+        print_log(0);
         if (watched[0].revents != 0)
             break;
         fd = watched[1].revents != 0 ? accept(watched[1].fd, NULL, NULL) : -1;
@@ -133,5 +136,6 @@ int main(int count, char **arguments)
         pthread_cond_wait(&idle, &lock);
     pthread_mutex_unlock(&lock);
     onceflight_table_free(table);
+    print_log(0);
     return 0;
 }

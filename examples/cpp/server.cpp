@@ -22,6 +22,15 @@ struct BackendError : std::runtime_error {
     using runtime_error::runtime_error;
 };
 
+constexpr int log_interval_ms = 200;
+
+// Prints the library's warnings, such as a caller that has waited for a long time.
+void print_log()
+{
+    while (const auto line = onceflight::next_log_line())
+        fprintf(stderr, "onceflight: %s\n", line->c_str());
+}
+
 class Socket {
 public:
     explicit Socket(int fd) : fd_(fd) {}
@@ -59,8 +68,9 @@ public:
         pollfd watched[] = {{stop_descriptor(), POLLIN, 0}, {listen_on(options_.port), POLLIN, 0}};
         const Socket listener(watched[1].fd);
         while (watched[0].revents == 0) {
-            if (poll(watched, 2, -1) < 0 && errno != EINTR)
+            if (poll(watched, 2, log_interval_ms) < 0 && errno != EINTR)
                 die("poll");
+            print_log();
             const int fd = watched[1].revents != 0 ? accept(listener.fd(), nullptr, nullptr) : -1;
             if (fd >= 0)
                 start(fd);
@@ -136,7 +146,9 @@ private:
 int main(int count, char **arguments)
 {
     try {
+        print_log(); // The library collects lines only after the first call.
         Server(parse_arguments(count, arguments)).run();
+        print_log();
     } catch (const std::exception &error) {
         fprintf(stderr, "%s\n", error.what());
         return 1;

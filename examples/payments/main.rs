@@ -45,6 +45,8 @@ struct Options {
 }
 
 fn main() -> ExitCode {
+    // The library logs what no call returns as an error, such as a lease that has expired.
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
     let options = match options() {
         Ok(Some(options)) => options,
         Ok(None) => {

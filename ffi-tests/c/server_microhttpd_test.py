@@ -2,6 +2,7 @@
 
 import http.client
 import signal
+import sqlite3
 import subprocess
 import sys
 import tempfile
@@ -14,9 +15,9 @@ program = sys.argv[1]
 
 
 class Server:
-    def __init__(self, store):
+    def __init__(self, store, stderr=None):
         command = [program, "--port", "0", "--store", store]
-        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=stderr, text=True)
         self.address = self.process.stdout.readline().split()[-1]
 
     def stop(self, how=signal.SIGTERM):
@@ -42,8 +43,8 @@ class Microhttpd(unittest.TestCase):
         self.store = f"sqlite:{directory.name}/payments.db"
         self.key = f'"{uuid.uuid4()}"'
 
-    def server(self, store=None):
-        server = Server(store or self.store)
+    def server(self, store=None, stderr=None):
+        server = Server(store or self.store, stderr)
         self.addCleanup(lambda: server.process.poll() is None and server.stop())
         return server
 
@@ -79,6 +80,19 @@ class Microhttpd(unittest.TestCase):
         first = server.pay(b"100", self.key)
         server.stop(signal.SIGKILL)
         self.assertEqual(self.server().pay(b"100", self.key), (*first[:2], True))
+
+    def test_store_failure_is_logged(self):
+        server = self.server(stderr=subprocess.PIPE)
+        self.assertEqual(server.pay(b"100", self.key)[0], 201)
+        database = sqlite3.connect(self.store.removeprefix("sqlite:"))
+        tables = "SELECT name FROM sqlite_master WHERE type = 'table' AND name LIKE 'onceflight%'"
+        for (table,) in database.execute(tables).fetchall():
+            database.execute(f"ALTER TABLE {table} RENAME TO renamed_{table}")
+        database.close()
+        self.assertEqual(server.pay(b"100", '"another"')[0], 503)
+        self.assertEqual(server.stop(), 0)
+        with server.process.stderr as log:
+            self.assertIn("onceflight: the store failed", log.read())
 
     def test_refusals(self):
         server = self.server()
