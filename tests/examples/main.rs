@@ -21,6 +21,12 @@ fn tokio_service_queries_database_once() {
     assert_eq!(output_of("tokio_service"), "8 clients, 1 query\n");
 }
 
+#[cfg(feature = "ureq")]
+#[test]
+fn shared_requests_reach_the_api_once() {
+    assert_eq!(output_of("shared_requests"), "8 callers, 1 request\n");
+}
+
 #[cfg(feature = "rayon")]
 #[test]
 fn renderer_generates_each_texture_once() {
