@@ -13,6 +13,9 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, NEVER, Nanos, Timestamp};
 use crate::platform::timer::{TimerEvent, TimerHandler};
 
+/// The timer of an event may have been replaced while its handler waited for a lock. Each handler
+/// therefore cancels the current timer before it schedules the next one, instead of assuming that
+/// the current timer has fired.
 impl<K: StoredKey, R: StoredResponse> TimerHandler for MemoryTable<K, R> {
     fn fire(&self, event: TimerEvent) {
         if self.is_forked() {
@@ -23,7 +26,7 @@ impl<K: StoredKey, R: StoredResponse> TimerHandler for MemoryTable<K, R> {
             TimerEvent::Deadline { hash, id } => self.time_out(hash, &id),
             TimerEvent::LongWaits => self.log_long_waits(),
             TimerEvent::Expiry => {
-                *self.sweep.lock() = None;
+                self.cancel_sweep();
                 let next = self.window.sweep(&self.shards);
                 if next != NEVER {
                     self.schedule_sweep(next);
@@ -45,8 +48,11 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 .entries
                 .find(hash, |it| it.flight.is_led_by(id) || it.flight.is_offered_to(id));
             let Some(slot) = concerned else { return };
-            // Clearing the fired timer allows a new timer to be set for the same time.
-            shard.entries.at(slot).extras_or_new(&self.defaults).timer_key = None;
+            // Clearing the timer allows a new timer to be set for the same time.
+            let extras = shard.entries.at(slot).extras_or_new(&self.defaults);
+            if let Some((_, _, timer_key)) = extras.timer_key.take() {
+                self.timer.cancel(timer_key);
+            }
             self.apply(&local, &mut shard.entries, slot, FlightEvent::Time, None, &mut deferred);
         }
         self.finish(deferred);
@@ -242,15 +248,19 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         *sweep = Some(self.reaper.set(at, self.timer_handler(), TimerEvent::Expiry));
     }
 
+    fn cancel_sweep(&self) {
+        if let Some(timer_key) = self.sweep.lock().take() {
+            self.reaper.cancel(timer_key);
+        }
+    }
+
     /// Rejects new callers and dismisses all followers. Leaders may still settle.
     pub fn close(&self) {
         if self.is_forked() {
             return;
         }
         self.closed.store(true, Ordering::Relaxed);
-        if let Some(timer_key) = self.sweep.lock().take() {
-            self.reaper.cancel(timer_key);
-        }
+        self.cancel_sweep();
         self.stop_watching_waits();
         self.drain(FlightEvent::Close, Entry::has_followers_or_no_leader);
     }
@@ -308,5 +318,62 @@ impl<K: StoredKey, R: StoredResponse> Drop for Reservation<'_, K, R> {
                 consolidate_arena(&self.table.shards, shard);
             }
         }
+    }
+}
+
+/// A timer can be replaced after it has become due, but before its handler has taken the lock. Each
+/// test delivers such a late event while the replacement is pending. A pending timer holds a weak
+/// reference to its table.
+#[cfg(all(test, not(onceflight_shuttle)))]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::{TimerEvent, TimerHandler};
+    use crate::table::begin::Query;
+    use crate::table::shards::folded;
+    use crate::{Begin, DedupTable, TryBegin};
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    #[test]
+    fn late_flight_event_leaks_no_timer() {
+        let table = DedupTable::<u8, u8>::builder().lease(HOUR).build();
+        let without_timers = Arc::weak_count(&table.table);
+        let Ok(Begin::Lead(lead)) = table.begin(&1) else { panic!("a vacant key") };
+        let Ok(TryBegin::Follower(_follower)) = table.try_begin(&1) else { panic!("no follower") };
+        let hash = folded(table.query(&1).hash());
+        let shard = table.table.shards.lock(hash);
+        let timer_key = shard.entries.iter().find_map(|entry| entry.extras()?.timer_key);
+        drop(shard);
+        let (_, id, _) = timer_key.expect("the lease has a timer");
+
+        table.table.fire(TimerEvent::Flight { hash, id: id.get() });
+        lead.complete(1).unwrap();
+        table.close();
+        assert_eq!(Arc::weak_count(&table.table), without_timers);
+    }
+
+    #[test]
+    fn late_sweep_leaks_no_timer() {
+        let table = DedupTable::<u8, u8>::builder().completed_ttl(HOUR).build();
+        let without_timers = Arc::weak_count(&table.table);
+        table.insert(&1, 1).unwrap();
+
+        table.table.fire(TimerEvent::Expiry);
+        table.close();
+        assert_eq!(Arc::weak_count(&table.table), without_timers);
+    }
+
+    #[test]
+    fn late_check_of_long_waits_leaks_no_timer() {
+        let table = DedupTable::<u8, u8>::builder().log_wait_after(HOUR).build();
+        let without_timers = Arc::weak_count(&table.table);
+        let _lead = table.begin(&1).unwrap();
+        let _follower = table.try_begin(&1).unwrap();
+
+        table.table.fire(TimerEvent::LongWaits);
+        table.close();
+        assert_eq!(Arc::weak_count(&table.table), without_timers);
     }
 }
