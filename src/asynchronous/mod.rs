@@ -3,6 +3,7 @@
 //! | [`DedupTable`](crate::DedupTable) | Purpose |
 //! |-|-|
 //! | [`run_async`](crate::DedupTable::run_async), [`try_run_async`](crate::DedupTable::try_run_async) | Awaits the work once for all callers. Start here. |
+//! | [`run_async_scoped`](crate::DedupTable::run_async_scoped), [`try_run_async_scoped`](crate::DedupTable::try_run_async_scoped) | The same, for work that borrows or is not `Send`. |
 //! | [`begin_async`](crate::DedupTable::begin_async) | Leads, or waits without blocking the thread. |
 //! | [`Follower`](crate::Follower) | A future returned by `try_begin`, on the table or on a [`request`](crate::DedupTable::request). |
 //! | [`begin_owned`](crate::DedupTable::begin_owned) | Like `begin_async`, but the future and the [`OwnedLead`] hold the table in an `Arc`, so they can be spawned. |
@@ -10,6 +11,7 @@
 //! | `IdempotencyTable` | Purpose |
 //! |-|-|
 //! | `run_async`, `try_run_async` | Awaits the work once for all processes. |
+//! | `run_async_scoped`, `try_run_async_scoped` | The same, for work that borrows or is not `Send`. |
 //! | `request(key).begin_async()` | Leads or waits. The future and its `StoreLead` keep the table open, and can move to other tasks. |
 //! | `StoreLead` | Settles, renews the lease and saves checkpoints. |
 //!
@@ -88,6 +90,8 @@ macro_rules! forward_settle_methods {
 mod memory;
 #[cfg(feature = "store")]
 mod run;
+#[cfg(feature = "store")]
+mod run_scoped;
 #[cfg(feature = "store")]
 mod store;
 

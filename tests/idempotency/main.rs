@@ -38,6 +38,7 @@ mod regressions;
 mod round_trips;
 mod run;
 mod run_async;
+mod run_scoped;
 mod scopes;
 mod states;
 mod stats;

@@ -11,14 +11,17 @@ use test_support::polled::{Remote, Task, unused, work};
 use crate::support::*;
 
 /// Polls a caller until its work has begun.
-fn leading<'a, T, U>(run: impl Future<Output = T> + Send + 'a, work: &Remote<U>) -> Task<'a, T> {
+pub fn leading<'a, T, U>(
+    run: impl Future<Output = T> + Send + 'a,
+    work: &Remote<U>,
+) -> Task<'a, T> {
     let mut task = Task::new(run);
     wait_until("the work", || task.step().is_none() && work.polls() > 0);
     task
 }
 
 #[track_caller]
-fn ends<E: std::fmt::Debug>(mut task: Task<'_, Result<Outcome<Response>, E>>) -> (i32, Role) {
+pub fn ends<E: std::fmt::Debug>(mut task: Task<'_, Result<Outcome<Response>, E>>) -> (i32, Role) {
     let outcome = eventually("its outcome", || task.step()).unwrap();
     (outcome.value.status(), outcome.role)
 }
@@ -146,4 +149,6 @@ fn future_size_does_not_depend_on_the_work() {
     let [one] = processes(default_options);
     let small = size_of_val(&one.run_async("k", load::<1>()));
     assert_eq!(size_of_val(&one.run_async("k", load::<4096>())), small);
+    let small = size_of_val(&one.run_async_scoped("k", load::<1>()));
+    assert_eq!(size_of_val(&one.run_async_scoped("k", load::<4096>())), small);
 }

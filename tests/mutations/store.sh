@@ -303,6 +303,10 @@ mutate busy-batch-is-offered-the-permit idempotency refresh::free_key_does_not_w
 mutate stale-outlasts-its-tenant store stale::sqlite::evict_scope_deletes_stale_copies src/idempotency/scopes.rs \
     's/StaleCopy\.scope_of\(scope\)/StaleCopy.scope_of(b"other")/'
 
+# Async work that borrows.
+mutate scoped-work-outlives-its-lead table run_scoped::work_is_dropped_before_its_lead_is_abandoned src/table/run_scoped.rs \
+    's/self\.0\.set\(None\);//'
+
 # Failed work.
 mutate each-follower-of-a-failure-leads idempotency try_run::followers_of_a_failure_make_no_store_calls src/idempotency/group.rs \
     's/request\.error_type == Some\(error_type\)/$& \&\& false/'

@@ -1,5 +1,5 @@
-//! Cache hits of `run_async`, which take a fast path, and the size of its futures. `tests/cost`
-//! checks that the fast path is taken.
+//! Cache hits of `run_async` and `run_async_scoped`, which take a fast path, and the size of their
+//! futures. `tests/cost` checks that the fast path is taken.
 
 use std::future::ready;
 use std::hint::black_box;
@@ -19,11 +19,15 @@ type Call<'t> = Pin<Box<dyn Future<Output = Result<Outcome<u64>, Error>> + 't>>;
 type Method = for<'t> fn(&'t Table, &'t str) -> Call<'t>;
 
 /// Each of these methods has its own entry to the fast path.
-const METHODS: [Method; 4] = [
+const METHODS: [Method; 8] = [
     |table, key| Box::pin(table.run_async(key, ready(NEW))),
     |table, key| Box::pin(table.request(key).run_async(ready(NEW))),
     |table, key| with_table_error(table.try_run_async(key, ready(Ok(NEW)))),
     |table, key| with_table_error(table.request(key).try_run_async(ready(Ok(NEW)))),
+    |table, key| Box::pin(table.run_async_scoped(key, ready(NEW))),
+    |table, key| Box::pin(table.request(key).run_async_scoped(ready(NEW))),
+    |table, key| with_table_error(table.try_run_async_scoped(key, ready(Ok(NEW)))),
+    |table, key| with_table_error(table.request(key).try_run_async_scoped(ready(Ok(NEW)))),
 ];
 
 fn with_table_error<'t>(
@@ -91,6 +95,7 @@ fn value_without_a_fingerprint_is_not_replayed_to_a_call_with_one() {
     assert_eq!(kind(block_on(request().run_async(ready(NEW)))), ErrorKind::Mismatch);
     let fallible = with_table_error(request().try_run_async(ready(Ok(NEW))));
     assert_eq!(kind(block_on(fallible)), ErrorKind::Mismatch);
+    assert_eq!(kind(block_on(request().run_async_scoped(ready(NEW)))), ErrorKind::Mismatch);
 }
 
 #[test]
@@ -147,4 +152,13 @@ fn future_contains_its_work_only_once() {
     ];
     let work = size_of_val(&load());
     assert!(sizes.iter().all(|&size| size < 2 * work), "{sizes:?} for work of {work} bytes");
+
+    let sizes = [
+        size_of_val(&table.run_async_scoped("k", load())),
+        size_of_val(&table.request("k").run_async_scoped(load())),
+        size_of_val(&table.try_run_async_scoped("k", try_load())),
+        size_of_val(&table.request("k").try_run_async_scoped(try_load())),
+    ];
+    let max = work * 13 / 10;
+    assert!(sizes.iter().all(|&size| size <= max), "{sizes:?} for work of {work} bytes");
 }

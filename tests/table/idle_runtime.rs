@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use onceflight::{Outcome, Role};
+use test_support::polled::unused;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -46,6 +47,16 @@ fn later_calls_drive_the_refresh() {
     let (runtime, table) = (current_thread(), stale_table());
     assert_eq!(replay(&runtime, &table, slow(2)), 1);
     wait_until("the new value", || replay(&runtime, &table, pending()) == 2);
+}
+
+#[test]
+fn later_scoped_calls_drive_the_refresh() {
+    let (runtime, table) = (current_thread(), stale_table());
+    assert_eq!(replay(&runtime, &table, slow(2)), 1);
+    wait_until("the new value", || {
+        runtime.block_on(table.run_async_scoped("k", unused())).unwrap();
+        table.get("k") == Ok(Some(2))
+    });
 }
 
 #[test]

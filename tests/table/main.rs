@@ -36,6 +36,7 @@ mod regressions;
 mod request_keys;
 mod run;
 mod run_async;
+mod run_scoped;
 mod stale;
 mod states;
 mod stats;

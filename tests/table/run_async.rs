@@ -12,13 +12,15 @@ use test_support::polled::{Task, unused, work};
 use crate::support::*;
 
 #[track_caller]
-fn expect_value<E: std::fmt::Debug>(task: &mut Task<'_, Result<Outcome<u64>, E>>) -> (u64, Role) {
+pub fn expect_value<E: std::fmt::Debug>(
+    task: &mut Task<'_, Result<Outcome<u64>, E>>,
+) -> (u64, Role) {
     let outcome = task.step().expect("it was woken, and is over").unwrap();
     (outcome.value, outcome.role)
 }
 
 #[track_caller]
-fn expect_work_error<E>(task: &mut Task<'_, Result<Outcome<u64>, RunError<E>>>) -> Arc<E> {
+pub fn expect_work_error<E>(task: &mut Task<'_, Result<Outcome<u64>, RunError<E>>>) -> Arc<E> {
     match task.step() {
         Some(Err(RunError::Work(error))) => error,
         _ => panic!("the error of the work was due"),
