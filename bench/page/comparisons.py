@@ -64,8 +64,10 @@ CALLS = [
     Comparison("Hit of `run`", "call-hit", "onceflight", ("quick_cache", "moka")),
     Comparison("Hit of `get`", "call-hit", "onceflight get", ("quick_cache get", "moka get")),
     Comparison("Hit of `run_async`", "call-hit", "onceflight async", ("quick_cache async", "moka async")),
+    Comparison("Hit of `run_async_scoped`", "call-hit", "onceflight scoped", ("quick_cache async", "moka async")),
     Comparison("Miss of `run`", "call-miss", "onceflight", ("quick_cache", "moka")),
     Comparison("Miss of `run_async`", "call-miss", "onceflight async", ("quick_cache async", "moka async")),
+    Comparison("Miss of `run_async_scoped`", "call-miss", "onceflight scoped", ("quick_cache async", "moka async")),
 ]
 
 POPULARITY = "onceflight popularity"

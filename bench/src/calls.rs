@@ -1,5 +1,5 @@
-//! The calls that programs make, `run`, `get` and `run_async`, beside their counterparts in
-//! quick_cache and moka. The other benchmarks measure `begin`.
+//! The calls that programs make, `run`, `get`, `run_async` and `run_async_scoped`, beside their
+//! counterparts in quick_cache and moka. The other benchmarks measure `begin`.
 
 use std::convert::Infallible;
 use std::hint::black_box;
@@ -70,6 +70,8 @@ fn hits(plan: &Plan, report: &mut Report) {
         _ => miss(),
     };
     let run_async = |key| poll_until_ready(ours.run_async(key, async { miss() })).unwrap().value;
+    let run_scoped =
+        |key| poll_until_ready(ours.run_async_scoped(key, async { miss() })).unwrap().value;
     let quick_async = |key| poll_until_ready(quick.get_or_insert_async(key, async { try_miss() }));
     let moka_async = |key: &Short| poll_until_ready(async_moka.get_with(*key, async { miss() }));
     let contestants = vec![
@@ -81,6 +83,7 @@ fn hits(plan: &Plan, report: &mut Report) {
         ("quick_cache get", with_keys(keys, |key| quick.get(key).unwrap_or_else(miss))),
         ("moka get", with_keys(keys, |key| moka.get(key).unwrap_or_else(miss))),
         ("onceflight async", with_keys(keys, run_async)),
+        ("onceflight scoped", with_keys(keys, run_scoped)),
         ("quick_cache async", with_keys(keys, quick_async)),
         ("moka async", with_keys(keys, moka_async)),
     ];
@@ -91,7 +94,7 @@ fn hits(plan: &Plan, report: &mut Report) {
         threads: 1,
         n: HOT,
         figure: 0,
-        against: &["onceflight begin", "quick_cache"],
+        against: &["onceflight begin", "onceflight", "quick_cache"],
     };
     compare(plan, report, &contestants, &table);
 }
@@ -102,6 +105,8 @@ fn misses(plan: &Plan, report: &mut Report) {
     let next = &AtomicU64::new(2 * CAPACITY);
     let try_load = || Ok::<_, Infallible>(response());
     let run_async = |key| poll_until_ready(ours.run_async(&key, async { response() })).unwrap();
+    let run_scoped =
+        |key| poll_until_ready(ours.run_async_scoped(&key, async { response() })).unwrap();
     let quick_async = |key| poll_until_ready(quick.get_or_insert_async(&key, async { try_load() }));
     let moka_async = |key| poll_until_ready(async_moka.get_with(key, async { response() }));
     let contestants = vec![
@@ -109,6 +114,7 @@ fn misses(plan: &Plan, report: &mut Report) {
         ("quick_cache", with_new_keys(next, |key| quick.get_or_insert_with(&key, try_load))),
         ("moka", with_new_keys(next, |key| moka.get_with(key, response))),
         ("onceflight async", with_new_keys(next, run_async)),
+        ("onceflight scoped", with_new_keys(next, run_scoped)),
         ("quick_cache async", with_new_keys(next, quick_async)),
         ("moka async", with_new_keys(next, moka_async)),
     ];
@@ -119,7 +125,7 @@ fn misses(plan: &Plan, report: &mut Report) {
         threads: 1,
         n: CAPACITY,
         figure: 0,
-        against: &["quick_cache", "quick_cache async"],
+        against: &["onceflight", "quick_cache", "quick_cache async"],
     };
     compare(plan, report, &contestants, &table);
 }

@@ -53,7 +53,7 @@ Measures onceflight and its peers in interleaved rounds. The benchmarks are:
   cycle         begin and complete without caching, on one thread, with 16- and 64-byte keys
   threads       begin and complete on 1, 2 and 4 threads
   replay        replays of 1,000 cached results
-  calls         hits of run, get and run_async, and misses of run and run_async
+  calls         hits and misses of run, run_async and run_async_scoped, and hits of get
   zipf          replays of a million cached results, with Zipf-distributed keys
   size          replays through the C ABI, by the size of the response
   hit-ratio     the hit ratio of a full table, with Zipf-distributed keys

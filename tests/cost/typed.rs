@@ -32,6 +32,10 @@ pub const WORKLOADS: &[Workload] = &[
     workload("async_hit", async_hit),
     workload("async_request_hit", async_request_hit),
     workload("async_miss", async_miss),
+    workload("run_hit", run_hit),
+    workload("run_miss", run_miss),
+    workload("scoped_hit", scoped_hit),
+    workload("scoped_miss", scoped_miss),
 ];
 
 type Table<const N: usize, S = DefaultHasher> = DedupTable<[u8; N], u64, S>;
@@ -211,6 +215,33 @@ fn async_miss(rounds: usize) -> usize {
     let keys = keys();
     counted(rounds, |round| {
         assert_eq!(Role::Led, poll_once(table.run_async(&keys[round], load(1))).unwrap().role);
+    })
+}
+
+/// The baseline of `scoped_hit`.
+fn run_hit(rounds: usize) -> usize {
+    hits(rounds, |table, key| table.run(key, || black_box(2)).unwrap().value)
+}
+
+/// The baseline of `scoped_miss`.
+fn run_miss(rounds: usize) -> usize {
+    let table = full_table();
+    let keys = keys();
+    counted(rounds, |round| {
+        assert_eq!(Role::Led, table.run(&keys[round], || black_box(1)).unwrap().role);
+    })
+}
+
+fn scoped_hit(rounds: usize) -> usize {
+    hits(rounds, |table, key| poll_once(table.run_async_scoped(key, load(2))).unwrap().value)
+}
+
+fn scoped_miss(rounds: usize) -> usize {
+    let table = full_table();
+    let keys = keys();
+    counted(rounds, |round| {
+        let outcome = poll_once(table.run_async_scoped(&keys[round], load(1)));
+        assert_eq!(Role::Led, outcome.unwrap().role);
     })
 }
 
