@@ -279,6 +279,7 @@ impl StoreTable {
         self.driver.shutdown(deadline);
         self.groups.flights.shutdown();
         self.housekeeper.drain(deadline);
+        self.housekeeper.purge_if_short_lived(self.driver.counters.leads.load(Ordering::Relaxed));
         self.detach();
     }
 

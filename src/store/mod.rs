@@ -129,3 +129,18 @@ pub use traits::Store;
 pub use transaction::Transaction;
 pub use url::open;
 pub(crate) use url::open_within;
+
+/// Returns whether `store` is one of this crate's SQL stores, rather than a wrapper around one.
+pub(crate) fn is_built_in_sql(store: &dyn Store) -> bool {
+    use std::any::{Any, TypeId};
+
+    let sql_stores: &[TypeId] = &[
+        #[cfg(feature = "sqlite")]
+        TypeId::of::<SqliteStore>(),
+        #[cfg(feature = "postgres")]
+        TypeId::of::<PostgresStore>(),
+        #[cfg(feature = "mysql")]
+        TypeId::of::<MysqlStore>(),
+    ];
+    sql_stores.contains(&(store as &dyn Any).type_id())
+}

@@ -82,6 +82,8 @@ mod redis_wire;
 #[cfg(all(feature = "memcached", feature = "redis", feature = "tls"))]
 mod tls;
 
+#[cfg(feature = "sqlite")]
+mod final_purge;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod sql_claims;
 #[cfg(all(feature = "sqlite", target_os = "linux"))]

@@ -1,6 +1,8 @@
 //! Background work in the store: purges expired records, retries releases that have no owner any
 //! more, and calls [`Store::keep_up`].
 
+mod final_purge;
+
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -152,6 +154,8 @@ struct State {
     interval: Duration,
     /// Whether the last purge failed.
     purge_failed: bool,
+    /// Whether any purge has begun.
+    has_purged: bool,
     closed: bool,
 }
 
@@ -179,6 +183,7 @@ impl Housekeeper {
             min_purge_at: 0,
             interval: FIRST_PURGE_DELAY,
             purge_failed: false,
+            has_purged: false,
             closed: false,
         };
         Arc::new_cyclic(|me: &Weak<Self>| Self {
@@ -342,6 +347,7 @@ impl State {
             return Step::Wait(NEVER);
         }
         if clock::passed(self.purge_at) {
+            self.has_purged = true;
             return Step::Purge;
         }
         if clock::passed(self.maintenance_at) {

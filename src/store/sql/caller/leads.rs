@@ -55,8 +55,9 @@ pub(super) const NO_EFFECT: i32 = -1;
 pub(super) const REPEATABLE: u8 = b'r';
 const NOT_REPEATABLE: u8 = b'h';
 
-/// Maximum number of records that one purge deletes.
-const PURGE_BATCH: usize = 200;
+/// Maximum number of records that one purge deletes. About one `@once` request in 85 purges, and each
+/// request can leave several rows, so a smaller batch would let the table grow.
+const PURGE_BATCH: usize = 1000;
 
 const OWNED_BY_LEAD: &str = "WHERE id = :id AND token = :token AND epoch = :epoch AND state = 1";
 
