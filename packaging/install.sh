@@ -63,6 +63,13 @@ install_elf_libraries() {
     readelf -sW "$work/all.o" | sed -n 's/.* UND \([^ ]\)/\1/p' >"$work/undefined"
     "${tools}objcopy" --strip-debug -R .llvmbc -R .llvmcmd --strip-unneeded-symbols="$work/undefined" \
         --wildcard --keep-global-symbol='onceflight_*' "$work/all.o" "$work/onceflight.o"
+    # The marker tells src/ffi/file_locks.rs that the program's SQLite is another copy. A build without
+    # SQLite has no marker, and one with the system's SQLite shares that copy.
+    marker=.onceflight_private_sqlite
+    if readelf -SW "$work/onceflight.o" | grep -qF $marker && ! grep -q '^sqlite3_' "$work/undefined"; then
+        printf '\001' >"$work/marker"
+        "${tools}objcopy" --update-section $marker="$work/marker" "$work/onceflight.o"
+    fi
     rm -f "$lib/libonceflight.a"
     "${tools}ar" rcs "$lib/libonceflight.a" "$work/onceflight.o"
     chmod 644 "$lib/libonceflight.a"

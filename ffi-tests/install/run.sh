@@ -76,6 +76,15 @@ links_beside_rust() {
     builds runs gcc -fuse-ld="$1" -I"$moved/include" "$here/second_library/user.c" "${@:2}" $(cat "$root/packaging/static-libs")
 }
 
+# shares_sqlite_file PROGRAM: the file is intact after the program's first run, and a second run repeats no order.
+shares_sqlite_file() (
+    cd "$(mktemp -d -p "$work")" && ! ldd "$1" | grep onceflight && prints "ok, 20" "$1" && prints "ok, 20" "$1"
+)
+cmake_shares_sqlite_file() {
+    cmake -S "$here/own_sqlite" -B "$work/own_sqlite" -DCMAKE_PREFIX_PATH="$moved" && cmake --build "$work/own_sqlite" &&
+        shares_sqlite_file "$work/own_sqlite/shop"
+}
+
 check "all files are installed" is_installed
 check "no file contains the prefix" fails contains_prefix
 check "the archive exports only the C ABI" fails exports_other_symbols
@@ -89,6 +98,9 @@ c=$here/program/user.c flags=(pkg-config --cflags --libs onceflight)
     check "pkg-config static" builds runs_static \
         gcc "$c" $("${flags[@]}" --static | sed 's/-lonceflight/-l:libonceflight.a/')
     check "a fully static program" builds runs gcc -static "$c" $("${flags[@]}" --static)
+    check "the archive shares a file with the program's SQLite" builds shares_sqlite_file \
+        gcc -fuse-ld=lld -Wl,--gc-sections "$here/own_sqlite/shop.c" \
+        $("${flags[@]}" --static | sed 's/-lonceflight/-l:libonceflight.a/') -lsqlite3
     # The manual's command must give a program that runs without LD_LIBRARY_PATH.
     check "a program runs without LD_LIBRARY_PATH" builds runs gcc "$c" $(PKG_CONFIG_LIBDIR=$home_lib/pkgconfig "${flags[@]}")
     check "a program runs without the pkgconfig directory" runs_without_pkgconfig "$work/user"
@@ -99,6 +111,7 @@ for linker in bfd lld; do
     check "$linker, after another Rust archive" links_beside_rust $linker "$work/libsecond.a" "$moved/lib/libonceflight.a"
 done
 check "CMake shared, static, C++" cmake_builds_all
+check "CMake's static target shares a file with the program's SQLite" cmake_shares_sqlite_file
 check "CMake without a version" configure any ""
 check "CMake through a symlink" cmake_follows_symlink
 check "CMake with LIBDIR" cmake_honours_libdir

@@ -91,9 +91,27 @@ pub(super) fn install() {
     }
 }
 
-/// Returns whether SQLite is linked into this shared library. A copy in the program or in a system
-/// library has other users, whose open files would be missing from the registry.
+/// Returns whether only this library uses its copy of SQLite. The files that other users have
+/// already opened would be missing from the registry.
 fn has_private_sqlite() -> bool {
+    is_in_installed_archive() || is_in_shared_library()
+}
+
+/// Returns whether `packaging/install.sh` has hidden this copy's symbols from the program. The
+/// script then sets the marker, because the same object code also goes into programs that share the
+/// copy.
+fn is_in_installed_archive() -> bool {
+    #[unsafe(link_section = ".onceflight_private_sqlite")]
+    static MARKER: u8 = 0;
+
+    // SAFETY: the pointer refers to a static, which nothing changes at run time. The read is
+    // volatile, so that the compiler does not substitute the initial value.
+    unsafe { ptr::read_volatile(&raw const MARKER) != 0 }
+}
+
+/// Returns whether SQLite is linked into this shared library, rather than into the program or a
+/// system library.
+fn is_in_shared_library() -> bool {
     let library = module_base(install as *const c_void);
     // SAFETY: `getauxval` has no preconditions.
     let program = module_base(unsafe { libc::getauxval(libc::AT_ENTRY) } as *const c_void);

@@ -1,0 +1,5 @@
+cmake_minimum_required(VERSION 3.13)
+project(shop C)
+find_package(onceflight REQUIRED CONFIG)
+add_executable(shop shop.c)
+target_link_libraries(shop PRIVATE onceflight::onceflight_static sqlite3)
