@@ -110,7 +110,8 @@ pub unsafe extern "C" fn onceflight_sql(
 }
 
 fn find(url: &str, statement: &str) -> Result<String, CallFailure> {
-    let store = url.split(':').next().unwrap_or_default();
+    // SQLAlchemy's URLs name the driver after a `+`.
+    let store = url.split([':', '+']).next().unwrap_or_default();
     let found: Result<Option<String>, CallFailure> = match store {
         #[cfg(feature = "sqlite")]
         "sqlite" => Ok(sqlite(statement)),

@@ -30,9 +30,9 @@ macro_rules! opener {
 #[rustfmt::skip] // Keep each store on one line.
 const STORES: &[(&[&str], &str, Option<Open>)] = &[
     (&["sqlite:"], "sqlite", opener!("sqlite", super::SqliteStore::open_within)),
-    (&["postgres:", "postgresql:"], "postgres", opener!("postgres", super::PostgresStore::open_within)),
+    (&["postgres:", "postgresql:", "postgresql+"], "postgres", opener!("postgres", super::PostgresStore::open_within)),
     (&["mysql:", "mariadb:", "mysql2:", "mysql+", "mariadb+"], "mysql", opener!("mysql", super::MysqlStore::open_within)),
-    (&["redis:", "rediss:", "redis-cluster:", "rediss-cluster:", "redis+sentinel:", "rediss+sentinel:"], "redis", opener!("redis", super::RedisStore::open_within)),
+    (&["redis:", "rediss:", "redis-cluster:", "rediss-cluster:", "redis+sentinel:", "rediss+sentinel:", "valkey:", "valkeys:"], "redis", opener!("redis", super::RedisStore::open_within)),
     (&["memcached:", "memcacheds:"], "memcached", opener!("memcached", super::MemcachedStore::open_within)),
 ];
 
@@ -41,6 +41,7 @@ const STORES: &[(&[&str], &str, Option<Open>)] = &[
 /// The forms are `sqlite:PATH`, `postgres://…`, `mysql://…`, `redis://…`,
 /// `redis-cluster://H:P,H:P`, `redis+sentinel://H:P,H:P?service=NAME` and `memcached://H:P,H:P`.
 /// For TLS, use `rediss://…`, `rediss-cluster://…` or `memcacheds://…`.
+/// `postgresql+DRIVER://…`, `mysql+DRIVER://…`, `valkey://…` and `valkeys://…` are aliases.
 ///
 /// # Errors
 /// - [`Unsupported`](ErrorKind::Unsupported) if the store's feature is disabled.

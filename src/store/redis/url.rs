@@ -2,7 +2,8 @@
 //!
 //! The basic form is `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE][?…]`. `redis-cluster://` takes
 //! a comma-separated list of seed nodes, and `redis+sentinel://` takes a list of sentinels. For
-//! TLS, the scheme starts with `rediss`. These are the query parameters:
+//! TLS, the scheme starts with `rediss`. `valkey://` and `valkeys://` are aliases of `redis://` and
+//! `rediss://`. These are the query parameters:
 //!
 //! | Parameter | Meaning |
 //! |-|-|
@@ -60,9 +61,9 @@ impl RedisSettings {
     /// disabled.
     pub(super) fn parse(url: &str) -> Result<Self, Error> {
         let (scheme, rest) = url.split_once("://").ok_or_else(|| invalid("`//` is missing"))?;
-        let secure = scheme.starts_with("rediss");
+        let secure = scheme.starts_with("rediss") || scheme == "valkeys";
         let topology = match scheme {
-            "redis" | "rediss" => Topology::Single,
+            "redis" | "rediss" | "valkey" | "valkeys" => Topology::Single,
             "redis-cluster" | "rediss-cluster" => Topology::Cluster,
             "redis+sentinel" | "rediss+sentinel" => Topology::Sentinels(String::new()),
             _ => return Err(invalid("its scheme is not supported")),
@@ -255,13 +256,17 @@ mod tests {
                 .map(|settings| settings.tls.is_some())
                 .map_err(|error| error.kind())
         };
-        for url in
-            ["rediss://a", "rediss-cluster://a:1,b:2", "rediss://a/3?sslmode=require&prefix=shop"]
-        {
+        for url in [
+            "rediss://a",
+            "valkeys://a",
+            "rediss-cluster://a:1,b:2",
+            "rediss://a/3?sslmode=require&prefix=shop",
+        ] {
             let kind = if cfg!(feature = "tls") { Ok(true) } else { Err(ErrorKind::Unsupported) };
             assert_eq!(parse_tls(url), kind, "{url}");
         }
         assert_eq!(parse_tls("redis://a"), Ok(false));
+        assert_eq!(parse_tls("valkey://a"), Ok(false));
         // A root certificate without a TLS scheme is a mistake.
         assert_eq!(parse_tls("redis://a/?sslrootcert=ca.pem"), Err(ErrorKind::Invalid));
     }
