@@ -76,11 +76,18 @@ fn documented_privileges_suffice_without_default_execute() {
     drop(PostgresStore::open(&database.url).expect("the migration"));
     let role = &database.name;
     let grants = format!(
-        "CREATE ROLE {role} LOGIN; GRANT USAGE ON SCHEMA public TO {role}; GRANT USAGE ON onceflight_epochs TO {role};
+        "CREATE ROLE {role} LOGIN; GRANT USAGE ON SCHEMA public TO {role}; GRANT USAGE, UPDATE ON onceflight_epochs TO {role};
         GRANT SELECT ON onceflight_schema TO {role}; GRANT SELECT, INSERT, UPDATE, DELETE ON onceflight_records TO {role}"
     );
     run(&database.url, &grants);
-    use_all_privileges(&database.url.replace("postgres@", &format!("{role}@")));
+    let url = database.url.replace("postgres@", &format!("{role}@"));
+    use_all_privileges(&url);
+
+    // After a failover, the sequence can be behind the epochs that a process has seen.
+    let store = PostgresStore::open(&url).expect("a store");
+    run(&database.url, "ALTER SEQUENCE onceflight_epochs RESTART");
+    let claim = claim();
+    led(&claim, store.claim(&key(), &claim, soon()).expect("a claim"));
 }
 
 /// Starts a transaction that fails instead of waiting for a lock.

@@ -91,7 +91,7 @@ fn advice(code: &SqlState) -> &'static str {
             "; while the table had no primary key, two callers have led this key; check the effects of both, and delete one of its rows"
         }
         SqlState::INSUFFICIENT_PRIVILEGE => {
-            "; this role needs USAGE on the schema, SELECT on onceflight_schema, SELECT, INSERT, UPDATE and DELETE on onceflight_records, USAGE on onceflight_epochs (and UPDATE if the sequence is behind the records, as after logical replication); and the first role to open the store needs CREATE on the schema"
+            "; this role needs USAGE on the schema, SELECT on onceflight_schema, SELECT, INSERT, UPDATE and DELETE on onceflight_records, and USAGE and UPDATE on the sequence onceflight_epochs; the first role to open the store needs CREATE on the schema"
         }
         SqlState::TOO_MANY_CONNECTIONS => {
             "; raise max_connections there, or lower each store's limit with ?max_connections=4 in its URL"

@@ -41,6 +41,7 @@ mod driver;
 mod executor;
 mod fault;
 mod fences;
+pub(super) mod hidden;
 mod listener;
 mod many;
 mod parameters;

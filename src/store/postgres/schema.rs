@@ -14,6 +14,7 @@
 use std::time::{Duration, Instant};
 
 use super::connection::Connection;
+use super::hidden;
 use super::template::Schema;
 use crate::error::Error;
 use crate::store::pool::ConnectionFailure;
@@ -142,10 +143,16 @@ impl Schema {
     ) -> Result<(), ConnectionFailure> {
         connection.run(&begin_exclusive(), deadline)?;
         // Another process may have migrated while this one waited for the lock.
-        if !self.is_complete(connection, deadline)? {
-            connection.run(&self.fill(&script()), deadline)?;
+        if self.is_complete(connection, deadline)? {
+            return connection.run("COMMIT", deadline);
         }
-        connection.run("COMMIT", deadline)
+        let hidden_table = connection.query(hidden::QUERY, deadline)?.pop();
+        connection.run(&self.fill(&script()), deadline)?;
+        connection.run("COMMIT", deadline)?;
+        if let Some(schemas) = hidden_table {
+            hidden::warn(schemas.get(0), schemas.get(1));
+        }
+        Ok(())
     }
 }
 

@@ -36,6 +36,10 @@ pub(super) async fn create(db: &Caller) -> Result<(), Error> {
     if exist(db).await? {
         return Ok(());
     }
+    #[cfg(feature = "postgres")]
+    if db.is(Postgres) {
+        warn_if_hiding(db).await?;
+    }
     for statement in query::statements(&(db.dialect.script)()) {
         // The old procedure is dropped only after the tables are created. A user without DDL
         // privileges therefore fails before the drop, and other programs can still call the old
@@ -46,6 +50,18 @@ pub(super) async fn create(db: &Caller) -> Result<(), Error> {
             db.send("DROP PROCEDURE IF EXISTS onceflight_claim".into(), Vec::new()).await?;
         }
         db.send(statement, Vec::new()).await?;
+    }
+    Ok(())
+}
+
+#[cfg(feature = "postgres")]
+async fn warn_if_hiding(db: &Caller) -> Result<(), Error> {
+    use crate::store::postgres::hidden;
+
+    if let Some(row) = db.query(hidden::QUERY, b"", &[]).await?.rows.pop() {
+        let cells = Cells { row: &row, id: RecordId([0; 16]) };
+        let schema = |column| cells.bytes(column).map(String::from_utf8_lossy);
+        hidden::warn(&schema(0)?, &schema(1)?);
     }
     Ok(())
 }
