@@ -6,7 +6,7 @@
 //! | Invariant | Reason |
 //! |-|-|
 //! | Leaders, followers and the store agree on one value | No acknowledged response is lost |
-//! | On MySQL, a follower may have another value if its leader got no acknowledgement | A crash can undo a commit that was visible but not yet logged |
+//! | On MySQL, a follower may have another value if its leader got no acknowledgement, and the server was lost before the next effect | A crash can undo a commit that was visible but not yet logged |
 //! | On Redis, so may a caller with a timeout of 0 | A failover can undo a write that no replica has acknowledged |
 //! | Each effect has a higher fence and attempt than the last | Every successor knows of earlier attempts |
 //! | No effect has a higher fence than the completed one | A completed key is never led again |
@@ -138,8 +138,8 @@ pub fn assert_timely<T>(time: Duration, call: impl FnOnce() -> T) -> T {
 }
 
 /// Completes all keys below `end` and any later ones that were started, then checks the invariants.
-/// `may_be_undone` says whether the test's faults can lose a result that a caller has received before
-/// it was recorded.
+/// `may_be_undone` says whether the loss of a server can undo a result that a caller has received
+/// before it was recorded.
 pub fn check_invariants(
     mut caller: Caller<'_>,
     ledger: &Path,
@@ -222,7 +222,10 @@ fn check_results(
         let Some(source) = history.effects.iter().find(|effect| effect.value == *value) else {
             return Err(format!("process {pid} received {value}, which no leader has computed"));
         };
-        if !may_be_undone(receipt) {
+        // A loss explains the receipt only if it happened between this effect and the next one.
+        let successor = history.effects.iter().find(|effect| effect.fence > source.fence);
+        let spans_loss = successor.is_some_and(|successor| successor.losses > source.losses);
+        if !(spans_loss && may_be_undone(receipt)) {
             let leader = source.pid;
             return Err(format!(
                 "process {pid} received {value}, which process {leader} never recorded"
@@ -244,18 +247,41 @@ fn number(bytes: &[u8]) -> u64 {
     u64::from_le_bytes(bytes.try_into().expect("eight bytes"))
 }
 
+/// Checks a key whose first value was received and then replaced. `losses` holds the number of lost
+/// servers before each of the two effects.
+fn check_replaced(
+    completion: Option<Completion>,
+    losses: [usize; 2],
+    allows_unrecorded: bool,
+) -> Result<(), String> {
+    let effect = |attempt: u32, completion, losses| ledger::Effect {
+        fence: attempt.into(),
+        attempt,
+        value: attempt.into(),
+        checkpoint: None,
+        pid: 1,
+        completion,
+        losses,
+    };
+    let effects = vec![effect(1, completion, losses[0]), effect(2, None, losses[1])];
+    let receipts = vec![Receipt { value: 1, pid: 2, could_wait: true }];
+    let history = History { effects, checkpoints: Vec::new(), receipts };
+    check_results(&history, 2, &|_| allows_unrecorded)
+}
+
 #[test]
 fn report_tells_a_lost_write_from_an_unrecorded_result() {
-    let check = |completion, allows_unrecorded| {
-        let effect =
-            ledger::Effect { fence: 1, attempt: 1, value: 7, checkpoint: None, pid: 1, completion };
-        let receipts = vec![Receipt { value: 7, pid: 2, could_wait: true }];
-        let history = History { effects: vec![effect], checkpoints: Vec::new(), receipts };
-        check_results(&history, 8, &|_| allows_unrecorded)
-    };
-    assert!(check(Some(Completion::Recorded), true).unwrap_err().contains("lost a write"));
+    let recorded = check_replaced(Some(Completion::Recorded), [0, 1], true);
+    assert!(recorded.unwrap_err().contains("lost a write"));
     for completion in [None, Some(Completion::Unrecorded), Some(Completion::Overtaken)] {
-        assert!(check(completion, false).unwrap_err().contains("never recorded"));
-        assert_eq!(check(completion, true), Ok(()));
+        assert!(check_replaced(completion, [0, 1], false).unwrap_err().contains("never recorded"));
+        assert_eq!(check_replaced(completion, [0, 1], true), Ok(()));
+    }
+}
+
+#[test]
+fn loss_at_another_time_excuses_no_unrecorded_result() {
+    for losses in [[0, 0], [1, 1]] {
+        assert!(check_replaced(None, losses, true).unwrap_err().contains("never recorded"));
     }
 }

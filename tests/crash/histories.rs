@@ -1,5 +1,5 @@
 //! Random combinations of faults: workers are killed, paused and partitioned, servers hang, restart
-//! and fail over, and clocks jump.
+//! and fail over, disks stall, and clocks jump.
 //!
 //! [`caller`](crate::caller), [`combined`] and [`invalidations`] list the invariants.
 //! `ONCEFLIGHT_FAULTS` sets the number of faults.
@@ -24,11 +24,14 @@ use crate::caller::{self, Caller, Counters};
 use crate::faulty_store::Point;
 use crate::harness::{Fixture, Random, env_number, eventually, on_every_store, seed};
 use crate::kills::Task;
-use crate::ledger::{Ledger, Receipt};
+use crate::ledger::{Entry, Ledger, Receipt};
+use crate::stalled_disk::Disk;
 use crate::wall_clock::WallClock;
 use crate::worker::{self, CrashPlan, Worker};
 
 const MIN_TIME_BETWEEN_FAULTS: Duration = Duration::from_millis(100);
+/// How long a disk stalls before its server is lost. The pool resends a statement within this time.
+const STALL_TIME: Duration = caller::STORE_TIMEOUT;
 
 on_every_store!(invariants_hold_under_random_faults);
 
@@ -42,12 +45,16 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
     let mut deployment = Deployment::start(fixture);
     let mut workers = [0, 1, 2].map(|number| deployment.worker(number, random.next(), 0));
     let (mut last, mut offset) = (0, 0);
-    let mut has_lost_server = false;
+    let mut combined = Combined::open(&fixture.dir);
+    let mut record_loss = || {
+        ledger.record(&Entry::ServerLost);
+        combined.record_loss();
+    };
     for _ in 0..env_number("ONCEFLIGHT_FAULTS", 20) {
         let number = *random.of(&[0, 1, 2]);
         // The fault lasts for a random time, from a fraction of a lease to several leases.
         let time = Duration::from_millis(random.within(50..700));
-        match random.within(0..6) {
+        match random.within(0..7) {
             0 => {
                 let next = deployment.worker(number, random.next(), last);
                 let mut killed = std::mem::replace(&mut workers[number], next);
@@ -61,10 +68,8 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
             }
             2 => deployment.partition(number, time),
             3 => deployment.freeze(time),
-            4 => {
-                deployment.lose_server();
-                has_lost_server = true;
-            }
+            4 => deployment.lose_server(&mut record_loss),
+            5 => deployment.lose_stalled_server(&mut record_loss),
             _ => random.of(&deployment.clocks).set(random.within(0..60).cast_signed() - 30),
         }
         last = eventually("progress after a fault", || {
@@ -88,12 +93,11 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
         random,
         counters: &counters,
     };
-    let may_be_undone =
-        |receipt: &Receipt| has_lost_server && may_receive_unrecorded(fixture, receipt.could_wait);
+    let may_be_undone = |receipt: &Receipt| may_receive_unrecorded(fixture, receipt.could_wait);
     let summary = caller::check_invariants(caller, &path, last + 1, &may_be_undone);
     println!("{}: {summary:?}", fixture.store);
     let is_sharded = matches!(fixture.store, "memcached" | "redis_cluster");
-    Combined::open(&fixture.dir).check_invariants(fixture, &table, is_sharded);
+    combined.check_invariants(fixture, &table, is_sharded);
     invalidations.check_invariants(&table, is_sharded);
 }
 
@@ -146,6 +150,7 @@ struct Deployment<'p> {
     links: Vec<(Proxy, String)>,
     /// The clock of the servers, followed by one for each worker.
     clocks: [WallClock; 4],
+    disk: Disk,
 }
 
 impl<'p> Deployment<'p> {
@@ -157,10 +162,11 @@ impl<'p> Deployment<'p> {
             "redis" => (2, 3),
             _ => (1, 3),
         };
-        let library = clocks[0].library();
-        let start = |_| Servers::start(fixture.store, &[("LD_PRELOAD", library.as_os_str())]);
-        let mut deployment =
-            Self { fixture, servers: (0..servers).map(start).collect(), links: Vec::new(), clocks };
+        let disk = Disk::new();
+        let libraries = env::join_paths([clocks[0].library(), disk.library()]).expect("no colon");
+        let start = |_| Servers::start(fixture.store, &[("LD_PRELOAD", &libraries)]);
+        let servers = (0..servers).map(start).collect();
+        let mut deployment = Self { fixture, servers, links: Vec::new(), clocks, disk };
         for _ in 0..links {
             let (mut proxies, url) = Proxy::for_url(&deployment.url());
             deployment.links.push((proxies.remove(0), url));
@@ -209,12 +215,27 @@ impl<'p> Deployment<'p> {
         }
     }
 
-    /// Kills and restarts a server. Its replica takes over, if it has one.
-    fn lose_server(&mut self) {
+    /// Stalls a SQL server's disk, and then kills the server, which loses all writes of that time.
+    fn lose_stalled_server(&mut self, record_loss: impl FnOnce()) {
+        if !matches!(self.fixture.store, "mysql" | "postgres") {
+            return self.lose_server(record_loss);
+        }
+        self.disk.stall();
+        thread::sleep(STALL_TIME);
+        self.servers[0].control(self.server(), "kill");
+        self.disk.resume();
+        record_loss();
+        self.servers[0].control(self.server(), "start");
+    }
+
+    /// Kills and restarts a server. Its replica takes over, if it has one. `record_loss` is called
+    /// while no server accepts writes from the workers.
+    fn lose_server(&mut self, record_loss: impl FnOnce()) {
         let server = self.server();
         match &mut self.servers[..] {
             [only] if self.fixture.store != "memcached" => {
                 only.control(server, "kill");
+                record_loss();
                 only.control(server, "start");
             }
             [primary, replica] => {
@@ -222,6 +243,7 @@ impl<'p> Deployment<'p> {
                 redis(replica, "REPLICAOF NO ONE");
                 thread::sleep(Duration::from_millis(100));
                 primary.control(server, "kill");
+                record_loss();
                 std::mem::swap(primary, replica);
                 for (link, _) in &self.links {
                     link.redirect_to(address(primary));

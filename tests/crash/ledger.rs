@@ -18,6 +18,8 @@ pub enum Entry {
     Completed { key: u64, value: u64, completion: Completion },
     /// The worker received a response without leading.
     Received { key: u64, receipt: Receipt },
+    /// The test has killed a server, and has not restarted or replaced it yet.
+    ServerLost,
 }
 
 /// What a leader learned from its call of `complete`.
@@ -63,6 +65,8 @@ pub struct Effect {
     pub pid: u32,
     /// `None` if the leader did not call `complete`, or was killed during that call.
     pub completion: Option<Completion>,
+    /// How many times a server had been lost before this effect.
+    pub losses: usize,
 }
 
 /// A response that a caller received without leading.
@@ -87,11 +91,13 @@ pub struct History {
 /// Reads the history of each key.
 pub fn read(path: &Path) -> BTreeMap<u64, History> {
     let mut keys: BTreeMap<u64, History> = BTreeMap::new();
+    let mut losses = 0;
     for entry in Ledger::open(path).0.events() {
         match entry {
             Entry::Effect { key, fence, attempt, value, checkpoint, pid } => {
                 let effects = &mut keys.entry(key).or_default().effects;
-                effects.push(Effect { fence, attempt, value, checkpoint, pid, completion: None });
+                let completion = None;
+                effects.push(Effect { fence, attempt, value, checkpoint, pid, completion, losses });
             }
             Entry::Checkpointed { key, fence } => {
                 keys.entry(key).or_default().checkpoints.push(fence);
@@ -102,6 +108,7 @@ pub fn read(path: &Path) -> BTreeMap<u64, History> {
                 effect.expect("an effect before its completion").completion = Some(completion);
             }
             Entry::Received { key, receipt } => keys.entry(key).or_default().receipts.push(receipt),
+            Entry::ServerLost => losses += 1,
         }
     }
     for history in keys.values_mut() {

@@ -13,6 +13,7 @@
 //! | `server_clocks` | A server's clock jumps | Fences still increase |
 //! | `files` | A SQLite file is full, locked or corrupt | Calls fail, and nothing is lost |
 //! | `server_disk` | A server's disk is full | Calls fail, and nothing is lost |
+//! | `stalled_disk` | A server's disk stalls | No write is confirmed |
 //! | `corrupt` | Records are overwritten | Calls fail instead of replaying or leading |
 //! | `histories` | Random combinations of faults | All invariants hold |
 //! | `many` | Very many records | Listing and purging work during claims |
@@ -51,6 +52,8 @@ mod server_clocks;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod server_disk;
 mod sessions;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod stalled_disk;
 mod superseded;
 mod suspend;
 mod transactions;

@@ -22,7 +22,7 @@ use crate::caller::{self, Caller, Counters, STORE_TIMEOUT};
 use crate::harness::{
     BeginExt, Fixture, MAX_WAIT, Random, SetOnDrop, eventually, on_every_server, response, seed,
 };
-use crate::ledger::Ledger;
+use crate::ledger::{Entry, Ledger};
 use crate::worker::CrashPlan;
 
 on_every_server!(tables_recover_from_outages);
@@ -80,6 +80,9 @@ fn outage(fixture: &Fixture, servers: &Servers, down: &str, up: &str, loses_reco
         await_more(&counters.responses, 8);
 
         servers.control(server, down);
+        if down == "kill" {
+            ledger.record(&Entry::ServerLost);
+        }
         await_more(&counters.failures, 5);
         // This may succeed in a cluster, if the key is on another server.
         let completed = caller::assert_timely(STORE_TIMEOUT, || lead.complete(response("held")));
@@ -104,7 +107,7 @@ fn outage(fixture: &Fixture, servers: &Servers, down: &str, up: &str, loses_reco
         return;
     }
     assert_eq!(tables[1].begin("kept").response().data(), b"kept");
-    let may_be_undone = down == "kill" && fixture.shows_unlogged_writes();
+    let may_be_undone = fixture.shows_unlogged_writes();
     let summary = caller::check_invariants(caller(0), &path, next.into_inner(), &|_| may_be_undone);
     println!("{}, {down}: {summary:?}, {} failures", fixture.store, counters.failures.into_inner());
 }

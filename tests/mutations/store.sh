@@ -234,8 +234,15 @@ at postgres sql/insert.sql 's/statement_timestamp\(\) >= \$10::timestamptz/\$10:
 mutate late-after-a-lock-mysql store mysql_transaction::claim_unblocked_after_its_deadline_leaves_nothing \
     src/store/mysql/sql/may_lead.sql 's/sysdate\(6\)/now(6)/'
 
-mutate forget-unlogged store mysql_invalidation::repeated_invalidation_survives_a_crash src/store/mysql/invalidate.rs \
-    's/let id = RecordId\(self/if true { return Ok(()); } $&/'
+mutate forget-unlogged store mysql_invalidation::repeated_invalidation_survives_a_crash src/store/mysql/durability.rs \
+    's/let tombstone = /if true { return Ok(()); } $&/'
+stalled=stalled_disk::mysql::no_write_is_confirmed
+mutate resent-write-unlogged crash $stalled src/store/mysql/durability.rs 's/^( +)is_resent$/$1is_resent \&\& false/m'
+mutate repeated-claim-unlogged crash $stalled src/store/mysql/durability.rs 's/!self\.has_granted_lead/false \&\& $&/'
+mutate repeated-completion-unlogged crash $stalled src/store/mysql/durability.rs 's/Look, _\) => true/Look, _) => false/'
+mutate repeated-batch-unlogged crash $stalled src/store/mysql/many.rs 's/reply\.changed == 0/false/'
+mutate short-lived-table-unpurged store final_purge::short_lived_table_purges \
+    src/idempotency/leases/housekeeper/final_purge.rs 's/if has_purged/if true || has_purged/'
 mutate forget-keeps-restored-record store \
     mysql_invalidation::forget_deletes_a_restored_record_after_it_has_seen_a_successor src/store/mysql/invalidate.rs \
     's/epoch\.min\(\*oldest_epoch\)/if *oldest_epoch == i64::MAX { epoch } else { i64::MIN }/'

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use mysql::prelude::Queryable;
 use mysql::{Conn, Opts, params};
 use onceflight::store::{
-    Claim, Claimed, MysqlStatement, MysqlStore, RecordKey, Release, Response, Settled, Store,
+    Claim, Claimed, Completion, MysqlStatement, MysqlStore, RecordKey, Release, Response, Settled,
+    Store,
 };
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 use test_support::proxy::listen;
@@ -445,6 +446,39 @@ fn schema_script_runs_in_mysql_client() {
     let sql = &mut database.connect();
     let made = "SELECT count(*) FROM information_schema.routines WHERE routine_schema = database()";
     assert_eq!(sql.query_first(made).expect("a row"), Some(1));
+}
+
+/// A flush of the log writes a row without a scope.
+#[test]
+fn healthy_calls_do_not_flush_the_log() {
+    let database = Database::new();
+    let store = database.open();
+    // A timeout on a slow machine resends a statement, so the calls are repeated until none was.
+    eventually("calls without a flush", || {
+        database.run("DELETE FROM onceflight_records");
+        let (key, response) = (key(), Response::new(200, b"done"));
+        let lead = || {
+            let claim = claim();
+            led(&claim, store.claim(&key, &claim, soon()).expect("a claim")).held
+        };
+        assert_eq!(store.release(&key, lead(), Release::Abandon, soon()), Ok(Settled::Done));
+        let held = lead();
+        assert_eq!(store.renew(&key, held, Some(LONG), soon()), Ok(Settled::Done));
+        assert_eq!(store.checkpoint(&key, held, b"step", soon()), Ok(Settled::Done));
+        assert_eq!(store.complete(&key, held, &response, LONG, soon()), Ok(Settled::Done));
+        completed(store.claim(&key, &claim(), soon()).expect("a claim"));
+
+        assert_eq!(store.evict_many(&[&key], soon()), Ok(vec![true]));
+        let claim = claim();
+        let claimed = store.claim_many(&[(&key, claim)], soon()).expect("a batch").remove(0)?;
+        let held = led(&claim, claimed).held;
+        store.renew_many(&[(&key, held)], Some(LONG), soon()).expect("a batch");
+        let completion = Completion { key: &key, held, response: &response, ttl: LONG };
+        assert_eq!(store.complete_many(&[completion], soon()), Ok(vec![true]));
+
+        let flushes = "SELECT count(*) FROM onceflight_records WHERE scope = ''";
+        (database.connect().query_first(flushes).expect("a count") == Some(0)).then_some(())
+    });
 }
 
 #[test]

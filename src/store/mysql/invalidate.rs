@@ -1,17 +1,15 @@
 //! `forget` and `evict`.
 //!
-//! MariaDB shows a commit to other connections before it has written the commit to its log. A call
-//! may therefore find that another call has already invalidated the record, and a crash may then
-//! undo that change. Such a call commits a write of its own before it returns. The log is
-//! sequential, so that write makes all earlier commits durable.
+//! A call that finds the record already invalidated flushes the server's log, because a crash could
+//! otherwise undo what the call has seen (see `durability.rs`).
 
 use std::time::Instant;
 
 use mysql::Row;
 
-use super::MysqlStore;
 use super::connection::MysqlConnection;
 use super::statements::fill;
+use super::{MysqlStore, durability};
 use crate::error::Error;
 use crate::store::pool::ConnectionFailure::{self, Rejected};
 use crate::store::sql::retry::RetryPolicy;
@@ -28,12 +26,6 @@ const IS_LIVE_COLUMN: usize = 4;
 
 /// The `state` of a row that holds no record.
 const TOMBSTONE: i64 = 4;
-
-/// Inserts a tombstone, or changes it if it exists. The server logs no update that changes nothing.
-const WRITE_TOMBSTONE: &str = "INSERT INTO onceflight_records
-        (id, scope, `key`, state, token, attempt, taken_over, lease_until, expires_at, watched, created_at)
-    VALUES (x'{id}', '', '', 4, repeat(x'00', 16), 1, false, {now}, {now}, false, utc_timestamp(6))
-    ON DUPLICATE KEY UPDATE taken_over = NOT taken_over";
 
 pub(super) fn forget(
     store: &MysqlStore,
@@ -139,12 +131,7 @@ impl Attempt<'_> {
         Ok(self.connection.reply(&self.store.texts, statement, params, policy)?.changed > 0)
     }
 
-    /// Makes all visible commits durable. The write avoids the record's own row, because an
-    /// application's transaction may have locked it. Its ID is derived from the record's, so that
-    /// repeated calls add only one row.
     fn flush_log(&mut self) -> Result<(), ConnectionFailure> {
-        let id = RecordId(self.id.0.map(|byte| !byte));
-        let text = fill(&WRITE_TOMBSTONE.replace("{id}", &id.to_string()));
-        self.connection.query(&text, self.deadline).map(drop)
+        durability::flush_log(self.connection, self.id, self.deadline)
     }
 }

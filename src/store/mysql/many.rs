@@ -6,15 +6,16 @@
 
 use std::collections::HashMap;
 use std::fmt::Write;
+use std::mem;
 use std::time::{Duration, Instant};
 
 use mysql::Row;
 
-use super::MysqlStore;
 use super::statements::fill;
 use super::wire::MysqlReply;
+use super::{MysqlStore, durability};
 use crate::error::Error;
-use crate::store::sql::claim::ExistingRecord;
+use crate::store::sql::claim::{ExistingRecord, column};
 use crate::store::sql::rows::{self, Cells};
 use crate::store::sql::{self, SqlParam, SqlParams, ops};
 use crate::store::{
@@ -32,7 +33,7 @@ const OWNERS: &str = "SELECT token, epoch, state, attempt, id FROM onceflight_re
 const RECORDS: &str = "SELECT id, scope, `key`, state, fingerprint, epoch, attempt, nullif(lease_until, {never}) - {now},
     nullif(expires_at, {never}) - {now}, status, body, checkpoint FROM onceflight_records WHERE state <> 4 AND id IN ";
 
-const EPOCHS: &str = "SELECT epoch, id FROM onceflight_records WHERE state <> 4 AND id IN ";
+const EPOCHS: &str = "SELECT epoch, id FROM onceflight_records WHERE id IN ";
 
 const INSERT: &str = "INSERT INTO onceflight_records
     (id, scope, `key`, fingerprint, state, token, attempt, taken_over, lease_until, keep, expires_at, watched, created_at) VALUES ";
@@ -46,12 +47,10 @@ pub(super) fn claim(
     deadline: Instant,
 ) -> Result<Vec<Option<Claimed>>, Error> {
     let highest_seen = store.highest.get();
-    let read = fill(READ) + &ids(claims.iter().map(|(key, _)| *key));
-    let before = store.pool.with(deadline, |connection| connection.query(&read, deadline))?;
-    let mut rows = by_id(before);
+    let mut rows = read_claimed(store, claims, deadline)?;
     let vacant = claims.iter().filter(|(key, claim)| is_vacant(key, claim, rows.get(&key.id())));
     let vacant: Vec<_> = vacant.collect();
-    if !vacant.is_empty() {
+    if let Some((first, _)) = vacant.first() {
         let (mut insert, new_row) = (INSERT.to_owned(), fill(NEW_ROW));
         for (key, claim) in &vacant {
             let (id, lease, keep) = (key.id().0, claim.lease.into(), claim.keep.into());
@@ -66,7 +65,7 @@ pub(super) fn claim(
         insert.push(' ');
         insert.push_str(include_str!("sql/claim_many.sql"));
         let read = fill(READ) + &ids(vacant.iter().map(|(key, _)| *key));
-        rows.extend(change(store, &insert, &read, true, deadline)?);
+        rows.extend(change(store, first.id(), &insert, &read, true, deadline)?);
     }
     let outcome = |(key, claim): &(&RecordKey, Claim<'_>)| {
         let (id, row) = (key.id(), rows.get(&key.id())?);
@@ -75,6 +74,28 @@ pub(super) fn claim(
     let mut results: Vec<_> = claims.iter().map(outcome).collect();
     store.highest.observe_batch(highest_seen, &mut results);
     Ok(results)
+}
+
+/// Reads the records of a batch of claims. If an earlier call with the same tokens was granted a
+/// lead, the log is flushed, because that lead may not be on disk yet.
+fn read_claimed(
+    store: &MysqlStore,
+    claims: &[(&RecordKey, Claim<'_>)],
+    deadline: Instant,
+) -> Result<HashMap<RecordId, Row>, Error> {
+    let read = fill(READ) + &ids(claims.iter().map(|(key, _)| *key));
+    store.pool.with(deadline, |connection| {
+        let rows = by_id(connection.query(&read, deadline)?);
+        let repeated = claims.iter().find_map(|(key, claim)| {
+            let id = key.id();
+            let token = Cells { row: rows.get(&id)?, id }.token(column::TOKEN).ok()?;
+            (token == claim.token).then_some(id)
+        });
+        if let Some(id) = repeated {
+            durability::flush_log(connection, id, deadline)?;
+        }
+        Ok(rows)
+    })
 }
 
 /// Returns whether the batch may grant this claim a lead, given the key's row from [`READ`].
@@ -136,15 +157,18 @@ pub(super) fn read(
 }
 
 /// Evicts the records of `keys`. The update matches only epochs that were read beforehand. Even if
-/// it reaches the server late, it therefore cannot remove a newer record.
+/// it reaches the server late, it therefore cannot remove a newer record. Tombstones are included,
+/// so that a batch which finds nothing else flushes the log.
 pub(super) fn evict(
     store: &MysqlStore,
     keys: &[&RecordKey],
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
     let look = EPOCHS.to_owned() + &ids(keys.iter().copied());
-    let epochs = || store.pool.with(deadline, |it| it.query(&look, deadline)).map(by_id);
-    let mut found = epochs()?;
+    let epochs = |text: &str| {
+        store.pool.with(deadline, |connection| connection.query(text, deadline)).map(by_id)
+    };
+    let mut found = epochs(&look)?;
     let mut changes = String::new();
     for key in keys {
         let id = key.id();
@@ -158,8 +182,8 @@ pub(super) fn evict(
     if changes.pop().is_some() {
         // `change` also succeeds if the request was too large to send, so read the records again to
         // see which ones were evicted.
-        change(store, &changes, "SELECT 1", false, deadline)?;
-        found = epochs()?;
+        change(store, keys[0].id(), &changes, "SELECT 1", false, deadline)?;
+        found = epochs(&format!("{look} AND state <> 4"))?;
     }
     Ok(keys.iter().map(|key| !found.contains_key(&key.id())).collect())
 }
@@ -174,6 +198,7 @@ fn settle<'a>(
     goal: RecordState,
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
+    let Some((first, _)) = leads.first() else { return Ok(Vec::new()) };
     let mut changes = String::new();
     for (at, (key, held)) in leads.iter().enumerate() {
         let id = key.id();
@@ -184,7 +209,7 @@ fn settle<'a>(
     }
     changes.pop();
     let look = OWNERS.to_owned() + &ids(leads.iter().map(|(key, _)| *key));
-    let rows = change(store, &changes, &look, statement.has_deadline(), deadline)?;
+    let rows = change(store, first.id(), &changes, &look, statement.has_deadline(), deadline)?;
     let is_done = |(key, held): &(&RecordKey, Held)| {
         let found = rows.get(&key.id()).and_then(|row| rows::owner(row, key.id()).ok());
         found.is_some_and(|found| (found.held, found.state) == (*held, goal))
@@ -194,8 +219,12 @@ fn settle<'a>(
 
 /// Commits `changes` and returns the rows of `select`. If the request does not fit in a packet,
 /// nothing is sent and no rows are returned.
+///
+/// If the request was resent or changed nothing, the rows may show an earlier commit that is not on
+/// disk yet. The log is then flushed on behalf of `id`, which is any record of the batch.
 fn change(
     store: &MysqlStore,
+    id: RecordId,
     changes: &str,
     select: &str,
     has_deadline: bool,
@@ -204,8 +233,16 @@ fn change(
     if changes.len() + select.len() > store.server.max_value_size() {
         return Ok(HashMap::new());
     }
-    let reply =
-        store.pool.with(deadline, |it| it.change_many(changes, select, has_deadline, deadline));
+    let mut was_sent = false;
+    let reply = store.pool.with(deadline, |connection| {
+        let is_resent = mem::replace(&mut was_sent, true);
+        let reply = connection.change_many(changes, select, has_deadline, deadline)?;
+        let has_committed = !reply.results.is_empty();
+        if has_committed && (is_resent || reply.changed == 0) {
+            durability::flush_log(connection, id, deadline)?;
+        }
+        Ok(reply)
+    });
     reply.map(by_id)
 }
 

@@ -26,7 +26,7 @@
 //!
 //! Durability depends on the server. An acknowledged write survives a crash if
 //! `innodb_flush_log_at_trx_commit` is 1. It survives a failover if the replica had received the
-//! write.
+//! write. A call that repeats a write confirms it only once it is on disk (see `durability.rs`).
 //!
 //! A response must fit in `max_allowed_packet`, and on MySQL also in a tenth of
 //! `innodb_redo_log_capacity`.
@@ -34,6 +34,7 @@
 mod connection;
 #[cfg(feature = "capi-core")]
 pub(super) mod dialect;
+mod durability;
 mod fault;
 mod fences;
 mod invalidate;
@@ -46,13 +47,14 @@ mod transaction;
 mod url;
 mod wire;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fmt, mem};
 
 use mysql::Row;
 
 use self::connection::{MysqlConnection, MysqlServer};
+use self::durability::FlushTracker;
 use self::listener::{MysqlListener, MysqlWaits};
 #[cfg(feature = "capi-core")]
 pub(crate) use self::schema::tables;
@@ -191,14 +193,19 @@ impl MysqlStore {
 
     /// Returns a statement runner that uses the pool until `deadline`.
     fn until(&self, deadline: Instant) -> PoolRunner<'_> {
-        PoolRunner { store: self, policy: RetryPolicy::until(deadline) }
+        self.runner(RetryPolicy::until(deadline))
+    }
+
+    fn runner(&self, policy: RetryPolicy) -> PoolRunner<'_> {
+        PoolRunner { store: self, policy, flushes: FlushTracker::default() }
     }
 }
 
-/// Runs each statement on a connection from the pool.
+/// Runs each statement of one call on a connection from the pool.
 struct PoolRunner<'a> {
     store: &'a MysqlStore,
     policy: RetryPolicy,
+    flushes: FlushTracker,
 }
 
 impl SqlRun for PoolRunner<'_> {
@@ -214,8 +221,16 @@ impl SqlRun for PoolRunner<'_> {
         statement: MysqlStatement,
         params: &SqlParams<'_>,
     ) -> Result<SqlReply<Row>, Error> {
-        let Self { store, policy } = *self;
-        let run = |it: &mut MysqlConnection| it.reply(&store.texts, statement, params, policy);
+        let Self { store, policy, ref mut flushes } = *self;
+        let mut was_sent = false;
+        let run = |connection: &mut MysqlConnection| {
+            let is_resent = mem::replace(&mut was_sent, true);
+            let reply = connection.reply(&store.texts, statement, params, policy)?;
+            if let Some(id) = flushes.observe(statement, params, &reply, is_resent) {
+                durability::flush_log(connection, id, policy.deadline)?;
+            }
+            Ok(reply)
+        };
         let MysqlReply { results, changed, generated } = store.pool.with(policy.deadline, run)?;
         let rows = results.into_iter().next();
         Ok(rows.map_or(SqlReply { rows: Vec::new(), count: changed, generated }, Into::into))
@@ -239,8 +254,7 @@ impl Store for MysqlStore {
         claim: &Claim<'_>,
         deadline: Instant,
     ) -> Result<Claimed, Error> {
-        let mut run =
-            PoolRunner { store: self, policy: RetryPolicy { deadline, no_wait: !claim.watch } };
+        let mut run = self.runner(RetryPolicy { deadline, no_wait: !claim.watch });
         let claimed =
             self.claim_with(&mut run, key, claim, ClaimOrder::for_claim(claim), deadline)?;
         if let Claimed::InProgress { epoch, .. } = claimed

@@ -38,7 +38,7 @@ impl From<io::Error> for WireError {
 
 type WireResult<T> = Result<T, WireError>;
 
-/// The rows of each result set, and the number of rows that the last statement changed.
+/// The rows of each result set, and the number of rows that all statements changed.
 #[derive(Default)]
 pub(super) struct MysqlReply {
     pub results: Vec<Vec<Row>>,
@@ -228,7 +228,7 @@ impl MysqlWire {
                 let ok =
                     ParseBuf(packet).parse::<OkPacketDeserializer<'_, CommonOkPacket>>(flags)?;
                 let ok = ok.into_inner();
-                reply.changed = ok.affected_rows();
+                reply.changed = reply.changed.saturating_add(ok.affected_rows());
                 reply.generated = ok.last_insert_id();
                 ok.status_flags()
             } else {

@@ -157,10 +157,17 @@ async fn claim_with<D: Database>(
     Err(Error::new(ErrorKind::Timeout, detail))
 }
 
+/// Returns whether a MySQL statement that affected `count` rows has given a record to its claim.
+/// MySQL counts a row twice if an `INSERT` has updated it.
+#[cfg(any(feature = "mysql", feature = "capi-core"))]
+pub(in crate::store) fn has_granted_lead(statement: SqlStatement, count: u64) -> bool {
+    matches!((statement, count), (Insert, 1) | (Replace, 2))
+}
+
 const NO_PRIMARY_KEY: &str = "onceflight_records has a duplicate key, so it lacks its primary key, as happens when only the rows are copied; check the effects of the affected requests, delete the extra rows, and make id the primary key";
 
 /// Column indices of `Find`, which are the same in every database.
-pub(super) mod column {
+pub(in crate::store) mod column {
     pub const STATE: usize = 0;
     pub const EPOCH: usize = 1;
     pub const ATTEMPT: usize = 2;

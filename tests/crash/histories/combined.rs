@@ -4,7 +4,8 @@
 //!
 //! - A key that is cached permanently has one value, whether a batch or a single call returns it.
 //!   On MySQL, a follower may have read an earlier value whose commit a crash has undone.
-//!   On Redis, a caller that cannot wait may have read one that a failover has undone.
+//!   On Redis, a caller that cannot wait may have read one that a failover has undone. In both
+//!   cases, the server was lost after that value was computed, and before the next one was.
 //! - A key that is always stale never goes back in time: once a leader's value is stored, no later
 //!   call gets a value that was computed before that leader began. Sharded stores are exempt,
 //!   because a leader completes even if the server of the stale copy is down.
@@ -53,11 +54,17 @@ struct Event {
 
 pub struct Combined {
     log: Log<Event>,
+    /// The times at which a server was lost. Only the test's own process knows them.
+    losses: Vec<u64>,
 }
 
 impl Combined {
     pub fn open(directory: &Path) -> Self {
-        Self { log: Log::open(directory.join("combined")) }
+        Self { log: Log::open(directory.join("combined")), losses: Vec::new() }
+    }
+
+    pub fn record_loss(&mut self) {
+        self.losses.push(self.log.now());
     }
 
     /// Makes calls until the process is killed.
@@ -122,20 +129,19 @@ impl Combined {
         let (mut permanent_keys, mut stale_replays) = (0, 0);
         for (key, events) in &by_key {
             if let Key::Permanent(_) = key {
+                let record = eventually("a reply", || table.look_up(format!("{key:?}")).ok());
+                let stored = record.and_then(|record| record.response).as_ref().map(value_of);
+                let replaced_at = stored.map_or(u64::MAX, |stored| stored.made_at);
                 let may_be_undone = |event: &Event| {
-                    !event.has_led && may_receive_unrecorded(fixture, event.could_wait)
+                    let span = event.value.made_at..=replaced_at;
+                    !event.has_led
+                        && may_receive_unrecorded(fixture, event.could_wait)
+                        && event.began_at <= replaced_at
+                        && self.losses.iter().any(|lost_at| span.contains(lost_at))
                 };
-                if events.iter().all(may_be_undone) {
-                    continue;
-                }
-                let read = || table.look_up(format!("{key:?}")).ok()??.response;
-                let stored = value_of(&eventually("a stored response", read));
-                let is_valid = |event: &Event| {
-                    event.value == stored
-                        || may_be_undone(event) && event.began_at <= stored.made_at
-                };
+                let is_valid = |event: &Event| Some(event.value) == stored || may_be_undone(event);
                 assert!(events.iter().all(is_valid), "{stored:?}, but {events:?}");
-                permanent_keys += 1;
+                permanent_keys += usize::from(stored.is_some());
                 continue;
             }
             for event in events.iter().filter(|it| !it.has_led) {

@@ -196,8 +196,10 @@ impl Caller {
             Some(alias) => Some((RecordKey::new(ALIAS_SCOPE, &alias.key)?, alias)),
             None => None,
         };
+        let mut connection =
+            ClaimConnection { db: self, alias_row: alias_row.as_ref(), has_granted_lead: false };
         let (claimed, row) =
-            self.run_claim(sql_claim, request.lease.is_none(), alias_row.as_ref()).await?;
+            self.run_claim(&mut connection, sql_claim, request.lease.is_none()).await?;
         let (id, row) = (request.key.id(), row.unwrap_or_default());
         let cells = Cells { row: &row, id };
         let lead = match claimed {
@@ -218,6 +220,14 @@ impl Caller {
             Claimed::InProgress { .. } => return Ok(Outcome::InProgress),
             Claimed::Mismatch => return Ok(Outcome::Mismatch),
         };
+        // MariaDB shows the lead of an earlier claim with this token before it is on disk. The
+        // renewal makes this transaction a write, so that its commit waits for the log.
+        if let Some(lease) = request.lease
+            && self.is(Mysql)
+            && !connection.has_granted_lead
+        {
+            self.renew(&lead, lease).await?;
+        }
         // This column exists only on Postgres, in the row that `Insert` returns.
         let alias_inserted = cells.flag(column::ALIAS_INSERTED).unwrap_or(false);
         if let Some((name, alias)) = alias_row.filter(|_| !alias_inserted)
@@ -255,11 +265,10 @@ impl Caller {
     /// the work continues in the same transaction.
     async fn run_claim(
         &self,
+        connection: &mut ClaimConnection<'_>,
         sql_claim: SqlClaim<'_>,
         in_transaction: bool,
-        alias_row: Option<&(RecordKey, &Alias)>,
     ) -> Result<claim::ClaimResult<Row>, Error> {
-        let mut db = ClaimConnection { db: self, alias_row };
         let order = match self.dialect.kind {
             Postgres => ClaimOrder::InsertFirst,
             Mysql if in_transaction => ClaimOrder::Queued,
@@ -275,7 +284,7 @@ impl Caller {
                 ClaimOrder::FindFirst
             }
         };
-        claim::claim(&mut db, sql_claim, order).await
+        claim::claim(connection, sql_claim, order).await
     }
 
     async fn claim_without_lock(
@@ -488,6 +497,8 @@ impl Caller {
 struct ClaimConnection<'a> {
     db: &'a Caller,
     alias_row: Option<&'a (RecordKey, &'a Alias)>,
+    /// On MySQL, whether one of this claim's own statements has granted the lead.
+    has_granted_lead: bool,
 }
 
 impl Database for ClaimConnection<'_> {
@@ -498,17 +509,21 @@ impl Database for ClaimConnection<'_> {
         statement: SqlStatement,
         params: &SqlParams<'_>,
     ) -> Result<SqlReply<Row>, Error> {
-        let Some((name, alias)) = self.alias_row else {
-            return self.db.statement(statement, params).await;
+        let reply = match self.alias_row {
+            None => self.db.statement(statement, params).await?,
+            Some((name, alias)) => {
+                let id = name.id();
+                let alias_row = [
+                    ("alias_id", (&id.0).into()),
+                    ("alias_scope", name.scope().into()),
+                    ("alias_key", name.key().into()),
+                    ("alias_user", alias.user.as_slice().into()),
+                    ("alias_ttl", alias.ttl.into()),
+                ];
+                self.db.statement(statement, &[params, &alias_row].concat()).await?
+            }
         };
-        let id = name.id();
-        let alias_row = [
-            ("alias_id", (&id.0).into()),
-            ("alias_scope", name.scope().into()),
-            ("alias_key", name.key().into()),
-            ("alias_user", alias.user.as_slice().into()),
-            ("alias_ttl", alias.ttl.into()),
-        ];
-        self.db.statement(statement, &[params, &alias_row].concat()).await
+        self.has_granted_lead |= claim::has_granted_lead(statement, reply.count);
+        Ok(reply)
     }
 }
