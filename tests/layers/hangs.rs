@@ -1,6 +1,8 @@
 //! Tests `CoalesceLayer` with an inner service that hangs or is slow, and with clients that give up
 //! early. `patience` uses a clock that the test advances.
 
+mod allowance;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -397,8 +399,8 @@ fn read_after_the_recovery_joins_no_overdue_fetch() {
 }
 
 #[test]
-fn hung_page_gets_one_request_per_period_in_bounded_memory() {
-    const PERIODS: u64 = 20;
+fn hung_page_gets_requests_with_backoff_in_bounded_memory() {
+    const PERIODS: u64 = 32;
     // These are the oldest fetch, the two most recent ones, and one that its clients are leaving.
     const MAX_FETCHES: usize = 4;
     let mut site = Site::new(|layer| layer);
@@ -409,10 +411,11 @@ fn hung_page_gets_one_request_per_period_in_bounded_memory() {
             assert!(running <= MAX_FETCHES, "{running}");
             let limit = site.clients.len() + MAX_FETCHES;
             assert!(site.requests_and_fetches() <= limit);
-            assert!(site.clock.receiver_count() <= limit);
+            // Besides its timeout, a fetch has a sleep future that measures its first period.
+            assert!(site.clock.receiver_count() <= limit + MAX_FETCHES);
         }
-        let extra = (1..PERIODS).map(|period| INTERVAL + period * PERIOD);
-        assert_eq!(site.call_times()[1..], extra.collect::<Vec<_>>());
+        let extra = [1, 3, 7, 15, 23, 31].map(|period| INTERVAL + period * PERIOD);
+        assert_eq!(site.call_times()[1..], extra);
         site.clients.drain(..).for_each(|(_, client)| client.abort());
         settle().await;
         assert!(site.calls.iter().all(|(_, call)| call.is_cancelled()));

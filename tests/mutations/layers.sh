@@ -53,6 +53,10 @@ mutate stuck-after-a-rejection hangs::period_after_a_rejection_passes_without_fo
     's/is_overdue\(&fetch, sleep\);/if false { $& }/'
 mutate stuck-rejected-page hangs::slow_page_completes_although_extra_requests_are_rejected coalesce/waiter.rs \
     's/let falls_back = self/let falls_back = false && self/'
+mutate stuck-overload hangs::allowance::slow_page_stops_getting_extra_requests coalesce/allowance.rs 's/saturating_mul\(2\)/saturating_mul(1)/'
+mutate stuck-for-longer hangs::allowance::only_a_quick_success_halves_the_allowance coalesce/allowance.rs 's/periods \/ 2/periods/'
+mutate stuck-without-followers hangs::allowance::allowance_passes_without_followers coalesce/reader.rs \
+    's/advance_timeout\(&self\.fetch, self\.settings\(\)\);/if false { $& }/'
 mutate stuck-write hangs::coalesced_write_counts_only_its_own_wait coalesce/waiter.rs \
     's/let has_timed_out = if self\.compared\.reads/let has_timed_out = if true/'
 mutate shared-stale window::a_response_is_replayed_as_long_as_it_is_fresh coalesce/sharing.rs 's/lifetime\.saturating_sub\(age\)/lifetime/'

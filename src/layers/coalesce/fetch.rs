@@ -18,6 +18,7 @@ use std::task::{Wake, Waker};
 
 use ::http::{HeaderMap, Response, response};
 
+use super::allowance::Allowance;
 use super::buffer::{Buffer, SENDER};
 use super::identity::{ComparableRequest, FetchKey, Identity};
 use super::long_waits::LogDeadline;
@@ -42,6 +43,7 @@ pub(super) struct Fetch {
     pub sharing: OnceLock<Sharing>,
     /// The search for an idempotency key in the page, once a reader has started it.
     pub search: Mutex<Option<Box<Search>>>,
+    pub allowance: Allowance,
     pub timeout: FetchTimeout,
     pub log_deadline: LogDeadline,
     state: Mutex<State>,
@@ -129,7 +131,12 @@ impl HeadOutcome {
 
 impl Fetch {
     /// Creates a fetch with a cursor for its sender.
-    pub fn new(sent: SentRequest, future: InnerFuture, reservation: Reservation) -> Self {
+    pub fn new(
+        sent: SentRequest,
+        allowance: Allowance,
+        future: InnerFuture,
+        reservation: Reservation,
+    ) -> Self {
         let state = State {
             stage: Stage::AwaitingHead(Some(future)),
             head: None,
@@ -141,6 +148,7 @@ impl Fetch {
             sent,
             sharing: OnceLock::new(),
             search: Mutex::new(None),
+            allowance,
             timeout: FetchTimeout::default(),
             log_deadline: LogDeadline::default(),
             state: Mutex::new(state),
@@ -164,6 +172,11 @@ impl Fetch {
 
     pub fn is_awaiting_head(&self) -> bool {
         matches!(self.lock().stage, Stage::AwaitingHead(_))
+    }
+
+    /// Returns whether the fetch has got a response other than a failure.
+    pub fn has_succeeded(&self) -> bool {
+        self.sharing.get().is_some_and(|sharing| !sharing.is_failure)
     }
 
     /// Returns how many readers other than the sender wait for the head.

@@ -16,6 +16,7 @@
 //! |-|-|-|
 //! | learned aspects | each shareable response | include these aspects in the key of their first attempt to join |
 //! | restricted encoding | an HTML page that would have been shared or cached, but whose encoding can't be searched | accept only gzip or no encoding |
+//! | allowance | an overdue fetch, or a quick response (`allowance.rs`) | wait for this many periods before another request is sent |
 //! | changes | a write, if responses are cached (`invalidation.rs`) | have a different key from the responses that were cached earlier |
 //!
 //! The hints are a fixed-size hash table without locks or cleanup. A collision occasionally costs a
@@ -26,7 +27,7 @@ use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use super::identity::{Aspects, ComparableRequest, Resource, Visitor};
+use super::identity::{Aspects, ComparableRequest, FetchKey, Resource, Visitor};
 use crate::hash::RandomState;
 use crate::platform::clock;
 
@@ -49,6 +50,7 @@ struct Bucket {
     mark: Slot,
     aspects: Slot,
     restricts_encoding: Slot,
+    allowance: Slot,
 }
 
 #[derive(Clone, Copy)]
@@ -153,6 +155,23 @@ impl Hints {
 
     pub fn restricts_encoding(&self, Resource(hash): Resource) -> bool {
         self.bucket(hash).restricts_encoding.get(hash) == Some(1)
+    }
+
+    /// Returns a key's allowance in periods, or `None` if it has the initial one.
+    pub fn allowance(&self, key: FetchKey) -> Option<u32> {
+        let hash = self.hash_without_writes(key);
+        self.bucket(hash).allowance.get(hash).filter(|&periods| periods > 1)
+    }
+
+    pub fn set_allowance(&self, key: FetchKey, periods: u32) {
+        let hash = self.hash_without_writes(key);
+        self.bucket(hash).allowance.set(hash, periods);
+    }
+
+    /// A write doesn't make a page faster, so it must not change the slot of the page's allowance.
+    fn hash_without_writes(&self, mut key: FetchKey) -> u64 {
+        key.changes = 0;
+        self.hasher.hash_one(key)
     }
 
     /// Returns the time in milliseconds, which wraps after 49 days. With wrapping subtraction, an

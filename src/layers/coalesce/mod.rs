@@ -14,7 +14,8 @@
 //!
 //! `hints.rs` remembers the results of step 4, so that later requests avoid useless waits.
 //! `writes.rs` and `invalidation.rs` keep requests from joining a fetch that started before a
-//! write. `overdue.rs` replaces a fetch that hangs, and `long_waits.rs` logs it.
+//! write. `overdue.rs` replaces a fetch that hangs, `allowance.rs` decides when, and
+//! `long_waits.rs` logs the fetch.
 //!
 //! | term | meaning |
 //! |-|-|
@@ -24,6 +25,7 @@
 //! | retry | The request returns to step 2. Among retries with the same key, one starts a fetch and the others join that fetch. |
 //! | bypass | The request sends a fetch that no other request can join. |
 //! | `patience` | The option that sets the timeout for another request's fetch. By default there is none. |
+//! | allowance | The number of periods of `patience` for which a key's reads wait. For writes, it is always one. |
 //! | `apart` | The option that sets the *hit-for-pass* period: how long later requests bypass after an unshareable response. |
 //!
 //! # Which readers get the response
@@ -40,7 +42,7 @@
 //!
 //! | the response | `Miss` | the request |
 //! |-|-|-|
-//! | hasn't arrived within `patience` | | retries, and also keeps waiting for this fetch. It takes the first response that it is allowed to get. For a read, the time counts from the fetch's first follower. A write counts its own time, and waits without retrying if it is the only remaining reader |
+//! | hasn't arrived within the allowance | | retries, and also keeps waiting for this fetch. It takes the first response that it is allowed to get. For a read, the time counts from the fetch's first follower. A write counts its own time, and waits without retrying if it is the only remaining reader |
 //! | is an error, a 5xx or a 429, while a read also waits for an older fetch | | keeps waiting for the older fetch, unless it has itself waited for the whole `patience` |
 //! | is an error or exceeds the memory limit, and its sender was cancelled | | gets the response or error if it is the reader that polled the inner service (`FetchReader::deliver_unshared`) |
 //! | exceeds the memory limit | `OutOfMemory` | bypasses |
@@ -61,6 +63,7 @@
 //! - A read bypasses immediately during the hit-for-pass period, or if it requests an event
 //!   stream.
 
+mod allowance;
 mod buffer;
 mod dispatch;
 mod explain;
@@ -207,14 +210,18 @@ impl CoalesceLayer {
     /// this option, one request that hangs blocks its URL for as long as any client waits for it.
     ///
     /// The time counts from the first request that waited for the response, even if that request
-    /// has left. After the timeout, one waiting request is forwarded, so a slow page gets one more
-    /// request per period. All waiting requests take whichever response arrives first. Later
-    /// requests also wait for the oldest unfinished request, unless a write has succeeded since it
-    /// began. If the extra request fails with an error, a 5xx or a 429, a request that hasn't itself
-    /// waited for the whole timeout keeps waiting for the older one.
+    /// has left. After the timeout, one waiting request is forwarded. All waiting requests take
+    /// whichever response arrives first. Later requests also wait for the oldest unfinished request,
+    /// unless a write has succeeded since it began. If the extra request fails with an error, a 5xx
+    /// or a 429, a request that hasn't itself waited for one period keeps waiting for the older one.
     ///
-    /// A [coalesced write](Identity::coalesce) is forwarded only after it has itself waited for the
-    /// whole timeout. It is then executed a second time.
+    /// Each timeout doubles that page's next one, up to eight periods, so that copies of a slow page
+    /// don't overload the inner service. A response within one period halves it again, unless that
+    /// response is a failure. After repeated hangs, a page can therefore take eight periods to
+    /// recover. A page that is slower than eight periods needs a longer period.
+    ///
+    /// A [coalesced write](Identity::coalesce) is forwarded only after it has itself waited for one
+    /// period. It is then executed a second time.
     ///
     /// After an unshareable failure, one request is forwarded and the others wait for it. If the
     /// failures continue for the length of this timeout, each waiting request is forwarded

@@ -1,12 +1,12 @@
 //! Lets reads recover from a fetch that hangs, while a fetch that is only slow can still finish.
 //!
-//! A fetch is *overdue* once `patience` has passed since its first follower joined. The time is
-//! counted for the fetch, because clients that give up early would never reach a timeout of their
-//! own. The first read that finds an overdue fetch starts a new one.
+//! A fetch is *overdue* once its allowance (`allowance.rs`) has passed since its first follower
+//! joined. The time is counted for the fetch, because clients that give up early would never reach a
+//! timeout of their own. The first read that finds an overdue fetch starts a new one.
 //!
 //! A fetch is cancelled when its last reader leaves. Later reads therefore join the overdue fetches
 //! too. Otherwise a page that takes longer than `patience` might never complete. If the new
-//! fetch fails, the overdue one takes its place for another period (`Waiter::fall_back`).
+//! fetch fails, the overdue one takes its place, and its timeout restarts (`Waiter::fall_back`).
 //!
 //! No lock is held while another is taken, or while a sleep future is created, polled or dropped.
 
@@ -16,9 +16,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::task::{Context, Poll, Wake, Waker};
 
+use super::allowance::{self, sleep_periods};
 use super::fetch::Fetch;
+use super::hints::Hints;
 use super::identity::FetchKey;
-use super::registry::Sleep;
+use super::registry::{Settings, Sleep};
 use crate::layers::Task;
 use crate::platform::signals::catch_panic;
 use crate::platform::sync::Mutex;
@@ -47,7 +49,7 @@ enum TimeoutStage {
 }
 
 impl FetchTimeout {
-    /// Gives the fetch another period, which the next call of [`is_overdue`] starts.
+    /// Gives the fetch its allowance again, which the next call of [`is_overdue`] starts.
     pub fn restart(&self) {
         let mut stage = self.stage.lock();
         if !matches!(*stage, TimeoutStage::Stopped) {
@@ -77,7 +79,7 @@ pub(super) fn is_overdue(fetch: &Arc<Fetch>, sleep: &Sleep) -> bool {
     *stage = TimeoutStage::Running(None);
     drop(stage);
 
-    let mut future = started.unwrap_or_else(|| sleep());
+    let mut future = started.unwrap_or_else(|| sleep_periods(sleep, fetch.allowance.periods));
     let waker = Waker::from(Arc::clone(fetch));
     // The future may belong to another follower's runtime. Tokio's timers panic after their runtime
     // has shut down, and that must not fail this request.
@@ -100,6 +102,18 @@ pub(super) fn is_overdue(fetch: &Arc<Fetch>, sleep: &Sleep) -> bool {
     has_elapsed
 }
 
+/// Polls a running timeout that has several periods. Every reader calls this, because the next
+/// period must start even if all followers have left.
+pub(super) fn advance_timeout(fetch: &Arc<Fetch>, settings: &Settings) {
+    let is_running = || matches!(*fetch.timeout.stage.lock(), TimeoutStage::Running(_));
+    if fetch.allowance.is_extended()
+        && is_running()
+        && let Some(sleep) = &settings.wait_timeout
+    {
+        is_overdue(fetch, sleep);
+    }
+}
+
 /// The overdue fetches of each key that still await their heads, oldest first.
 #[derive(Default)]
 pub(super) struct OverdueFetches {
@@ -117,12 +131,15 @@ impl OverdueFetches {
         self.by_key.lock().get(key).cloned().unwrap_or_default()
     }
 
-    /// Adds a fetch that has become overdue.
-    pub fn insert(&self, fetch: &Arc<Fetch>) {
+    /// Adds a fetch that has become overdue, and doubles its key's allowance.
+    pub fn insert(&self, fetch: &Arc<Fetch>, hints: &Hints) {
         self.update(&fetch.sent.key, |fetches| {
             if fetch.timeout.is_listed.swap(true, SeqCst) {
                 return;
             }
+            // This happens under the lock, so that whichever follower sends the next fetch sees the
+            // new allowance.
+            allowance::double(hints, fetch.sent.key);
             fetches.push(Arc::clone(fetch));
             // No later request may join a fetch that started before a write.
             let latest = fetches.iter().map(|listed| listed.sent.writes_before).max();
@@ -145,7 +162,7 @@ impl OverdueFetches {
         if !self.has_entries.load(SeqCst) {
             return;
         }
-        let has_recovered = fetch.sharing.get().is_some_and(|sharing| !sharing.is_failure);
+        let has_recovered = fetch.has_succeeded();
         self.update(&fetch.sent.key, |fetches| {
             fetches.retain(|listed| !has_recovered && !Arc::ptr_eq(listed, fetch));
         });

@@ -13,8 +13,10 @@ use ::http::Response;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
+use super::allowance::Allowance;
 use super::buffer::{Chunk, SENDER};
 use super::fetch::{Fetch, HeadOutcome, InnerFuture, SentRequest, Stage};
+use super::overdue::advance_timeout;
 use super::registry::{Registry, Settings};
 use crate::layers::body::Boxed;
 use crate::layers::{BoxError, Polled};
@@ -48,7 +50,8 @@ impl Drop for PanicGuard<'_> {
 impl FetchReader {
     /// Creates a fetch, and returns its first reader.
     pub fn sender(registry: &Arc<Registry>, sent: SentRequest, future: InnerFuture) -> Self {
-        let fetch = Fetch::new(sent, future, registry.settings.memory.reservation());
+        let allowance = Allowance::start(registry, sent.key, sent.compared.reads);
+        let fetch = Fetch::new(sent, allowance, future, registry.settings.memory.reservation());
         Self {
             registry: Arc::clone(registry),
             fetch: Arc::new(fetch),
@@ -105,6 +108,7 @@ impl FetchReader {
         let Some(mut future) = future else { return Poll::Pending };
         let shared_waker = Waker::from(Arc::clone(&self.fetch));
         let guard = PanicGuard(self);
+        advance_timeout(&self.fetch, self.settings());
         let result = future.as_mut().poll(&mut Context::from_waker(&shared_waker));
         drop(guard);
         let Poll::Ready(inner_result) = result else {

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use ::http::{StatusCode, response};
 
+use super::allowance;
 use super::explain::LatestFetches;
 use super::fetch::{Fetch, SentRequest};
 use super::hints::Hints;
@@ -132,6 +133,7 @@ impl Registry {
     /// Stops requests from joining a fetch, and wakes its readers. Called soon after the stage
     /// `AwaitingHead` has ended.
     pub fn stop_joins(&self, fetch: &Arc<Fetch>) {
+        allowance::halve_if_quick(&self.hints, fetch);
         self.forget(&fetch.sent.key, fetch);
         self.overdue.remove(fetch);
         self.long_waits.remove(fetch);
@@ -144,8 +146,8 @@ impl Registry {
         let _ = self.table.forget_matching(key, |cached| Arc::ptr_eq(cached, fetch));
     }
 
-    /// Puts a key's most recent overdue fetch back into the table for another period, unless the key
-    /// has a newer fetch. Otherwise each later request would be sent to the inner service.
+    /// Puts a key's most recent overdue fetch back into the table and restarts its timeout, unless
+    /// the key has a newer fetch. Otherwise each later request would be sent to the inner service.
     pub fn resume_overdue(&self, key: &FetchKey) {
         let Some(fetch) = self.overdue.get(key).pop() else { return };
         let Ok(TryBegin::Lead(lead)) = self.table.try_begin(key) else { return };
@@ -155,7 +157,7 @@ impl Registry {
         if !fetch.is_awaiting_head() {
             self.forget(key, &fetch);
         }
-        // The period starts now, because no follower may be waiting that would start it.
+        // The timeout starts now, because no follower may be waiting that would start it.
         if let Some(sleep) = &self.settings.wait_timeout {
             is_overdue(&fetch, sleep);
         }

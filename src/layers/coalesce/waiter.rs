@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Waker, ready};
 use ::http::request::Parts;
 use ::http::{Request, response};
 
+use super::allowance::sleep_periods;
 use super::explain::{self, Leader};
 use super::fetch::{Fetch, HeadOutcome, InnerError, InnerFuture, SentRequest};
 use super::identity::{Aspects, ComparableRequest, FetchKey, Identity};
@@ -154,16 +155,16 @@ impl<'s> Waiter<'s> {
         if reader.fetch().is_awaiting_head() {
             long_waits::watch(self.registry, reader.fetch());
         }
+        let mut own_timeout = OwnTimeout::start(self.registry, reader.fetch());
         self.add_reader(reader);
         let oldest = self.oldest();
-        let mut own_timeout = self.registry.settings.wait_timeout.as_ref().map(|sleep| sleep());
         let outcome = poll_fn(|cx| match self.poll_fetches(cx) {
             Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
             Poll::Pending => self.poll_timeout(&mut own_timeout, cx).map(|()| None),
         });
         let outcome = outcome.await;
-        self.has_waited_period |= own_timeout.is_none();
-        self.first_timeout = self.first_timeout.take().or(own_timeout);
+        self.has_waited_period |= own_timeout.first_period.is_none();
+        self.first_timeout = self.first_timeout.take().or(own_timeout.first_period);
         let Some((reader, outcome)) = outcome else { return Waited::TimedOut };
         if oldest != Some(address(&reader)) && self.fall_back(reader.fetch()) {
             return Waited::FellBack;
@@ -205,10 +206,10 @@ impl<'s> Waiter<'s> {
     }
 
     /// Polls the timeout for the most recently joined fetch.
-    fn poll_timeout(&self, own_timeout: &mut Option<Task>, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_timeout(&self, own_timeout: &mut OwnTimeout, cx: &mut Context<'_>) -> Poll<()> {
         let Some(sleep) = &self.registry.settings.wait_timeout else { return Poll::Pending };
         let reader = self.readers.last().expect("the request has joined a fetch");
-        let has_elapsed = own_timeout.take_if(|own| own.as_mut().poll(cx).is_ready()).is_some();
+        let has_elapsed = own_timeout.poll_elapsed(cx);
         let has_timed_out = if self.compared.reads {
             // A read needs its own timeout only if the fetch's timeout belongs to a runtime that no
             // longer runs.
@@ -226,7 +227,7 @@ impl<'s> Waiter<'s> {
         // The new fetch may respond before the timer for the log has fired.
         long_waits::log_if_due(self.registry, fetch);
         if self.compared.reads {
-            self.registry.overdue.insert(fetch);
+            self.registry.overdue.insert(fetch, &self.registry.hints);
         }
         self.registry.forget(key, fetch);
     }
@@ -419,6 +420,35 @@ impl<'s> Waiter<'s> {
                 _ => {}
             }
         }
+    }
+}
+
+/// A follower's own timeout, which lasts for the allowance of the fetch that it has joined.
+struct OwnTimeout {
+    /// `None` once it has elapsed, or without `patience`.
+    first_period: Option<Task>,
+    /// The rest of the allowance, if it has several periods.
+    later_periods: Option<Task>,
+}
+
+impl OwnTimeout {
+    fn start(registry: &Registry, fetch: &Fetch) -> Self {
+        let sleep = registry.settings.wait_timeout.as_ref();
+        let first_period = sleep.map(|sleep| sleep());
+        let later_periods = sleep
+            .filter(|_| fetch.allowance.is_extended())
+            .map(|sleep| sleep_periods(sleep, fetch.allowance.periods - 1));
+        Self { first_period, later_periods }
+    }
+
+    /// Returns `true` once, from the poll in which the timeout elapses.
+    fn poll_elapsed(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut is_ready = |sleep: &mut Task| sleep.as_mut().poll(cx).is_ready();
+        let has_first_ended = self.first_period.take_if(&mut is_ready).is_some();
+        if self.first_period.is_none() && self.later_periods.is_some() {
+            return self.later_periods.take_if(is_ready).is_some();
+        }
+        has_first_ended
     }
 }
 
