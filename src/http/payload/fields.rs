@@ -47,8 +47,7 @@ fn groups(fields: &[FormField]) -> impl Iterator<Item = Range<usize>> {
     let lists: Vec<_> = fields.iter().map(FormField::list).collect();
     let mut by_list: Vec<_> = (0..fields.len()).collect();
     by_list.sort_by_key(|&at| lists[at]);
-    // For each field, `last` first holds the index of the last field in the same list. The second
-    // loop replaces that with the index of the field's group.
+    // For each field, `last` holds the index of the last field in the same list.
     let mut last = vec![0; fields.len()];
     for same in by_list.chunk_by(|&a, &b| lists[a] == lists[b]) {
         for &at in same {
@@ -56,15 +55,17 @@ fn groups(fields: &[FormField]) -> impl Iterator<Item = Range<usize>> {
         }
     }
     let mut groups = Vec::new();
-    let (mut start, mut end) = (0, 0);
-    for (at, last) in last.iter_mut().enumerate() {
-        end = end.max(*last);
-        *last = groups.len();
-        if at == end {
-            groups.push(start..at + 1);
-            (start, end) = (at + 1, at + 1);
+    let mut group = 0..0;
+    // The vector is reused for the index of each field's group, which saves an allocation.
+    let mut group_of = last;
+    for (at, slot) in group_of.iter_mut().enumerate() {
+        let last_in_list = mem::replace(slot, groups.len());
+        group.end = group.end.max(last_in_list + 1);
+        if group.end == at + 1 {
+            groups.push(group.clone());
+            group.start = group.end;
         }
     }
     // The first field of a group takes the group's range, so its other fields yield an empty range.
-    by_list.into_iter().map(move |at| mem::take(&mut groups[last[at]]))
+    by_list.into_iter().map(move |at| mem::take(&mut groups[group_of[at]]))
 }

@@ -13,9 +13,9 @@ pub(super) fn encoded<'b>(
     // `curl -d` and some libraries label anything as a form, but `+` and `%41` must not be decoded
     // in JSON, XML or text. A body therefore isn't parsed if it has characters that a form would
     // escape. The check doesn't short-circuit, because scanning every byte is faster.
-    #[allow(clippy::needless_bitwise_bool)]
+    #[allow(clippy::needless_bitwise_bool, reason = "the loop is vectorised without branches")]
     let is_form_byte = |&byte: &u8| {
-        let others = [b'"', b'<', b'>', b'\\', b'^', b'`', b'{', b'|', b'}', b';'];
+        let others = br#""<>\^`{|};"#;
         others.iter().fold((b'!'..=b'~').contains(&byte), |is, &other| is & (byte != other))
     };
     if !body.iter().fold(true, |all, byte| all & is_form_byte(byte)) || !body.contains(&b'=') {
