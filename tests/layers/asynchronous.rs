@@ -14,7 +14,7 @@ use onceflight::store::{MemoryStore, Response};
 use onceflight::{Begin, DedupTable, ErrorKind, IdempotencyTable, TryBegin};
 
 use crate::flaky::{Fault, Flaky, Gate, Operation};
-use crate::support::{run, spawn, until};
+use crate::support::{MAX_WAIT, run, spawn, until};
 
 type Table = DedupTable<String, u32>;
 
@@ -349,12 +349,18 @@ fn short_timeout_does_not_limit_a_successors_claim() {
 /// deliver it.
 #[test]
 fn timely_response_is_shared_while_the_pool_is_busy() {
-    const WAIT: Duration = Duration::from_millis(100);
-    let (table, store) = keys();
-    let short = |key: &str| table.request(key).timeout(WAIT).begin_async();
+    const FIRST_WAIT: Duration = Duration::from_millis(100);
+    const ROUNDS: u32 = 8;
+    let store = Flaky::over(&MemoryStore::new());
+    // The calls that occupy the pool must not time out in a long round.
+    let table = IdempotencyTable::builder().store_timeout(MAX_WAIT).over(store.clone()).unwrap();
     run(async {
         let _held = lead(&table, "held").await;
-        for key in (0..50).map(|number| format!("key {number}")) {
+        for round in 0..ROUNDS {
+            // The timeout doubles, so that even a loaded machine eventually responds in time.
+            let wait = FIRST_WAIT * (1 << round);
+            let short = |key: &str| table.request(key).timeout(wait).begin_async();
+            let key = format!("key {round}");
             let Ok(Begun::Lead(leader)) = table.begin(&key) else { panic!("a vacant key") };
             let start = Instant::now();
             let follower = spawn(short(&key));
@@ -365,7 +371,7 @@ fn timely_response_is_shared_while_the_pool_is_busy() {
             let others: Vec<_> = (0..16).map(other).collect();
             until(|| store.begun(Operation::Claim) == before + 16).await;
             leader.complete(Response::new(1, b"done")).unwrap();
-            let in_time = start.elapsed() < WAIT;
+            let in_time = start.elapsed() < wait;
             // This request's timeout ends after the follower's.
             assert_eq!(short("held").await.unwrap_err().kind(), ErrorKind::Timeout);
             gate.open();

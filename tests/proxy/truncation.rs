@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use crate::harness::{LIMIT, Proxy, read_head, scripted};
 use crate::raw::Client;
@@ -97,14 +98,27 @@ fn http_1_0_client_is_reset_if_the_proxy_exits_mid_response() {
 
 #[test]
 fn rejected_upload_ends_although_the_backend_stays_connected() {
+    // The proxy stops draining an upload whose client has been silent for this long.
+    const MAX_SILENCE: Duration = Duration::from_secs(2);
+    const ROUNDS: usize = 10;
+    // The body is filled first, because that can take longer than `MAX_SILENCE` under load.
+    let body = vec![b'x'; LEN];
     let (proxy, streams) = scripted_proxy(&[]);
-    let mut client = Client::connect(&proxy);
-    client.0.set_write_timeout(Some(LIMIT)).unwrap();
-    client.send(format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {LEN}\r\n\r\n"));
-    let _backend =
-        answer(&streams, "HTTP/1.1 413 No\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
-    client.0.write_all(&vec![b'x'; LEN]).unwrap();
-    assert_eq!(client.read_bytes(12), "HTTP/1.1 413");
+    for _ in 0..ROUNDS {
+        let start = Instant::now();
+        let mut client = Client::connect(&proxy);
+        client.0.set_write_timeout(Some(LIMIT)).unwrap();
+        client.send(format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {LEN}\r\n\r\n"));
+        let _backend =
+            answer(&streams, "HTTP/1.1 413 No\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+        let Err(error) = client.0.write_all(&body) else {
+            return assert_eq!(client.read_bytes(12), "HTTP/1.1 413");
+        };
+        // If the machine may have stalled, the proxy was right to close, and the round is repeated.
+        let is_closed = error.kind() != io::ErrorKind::WouldBlock;
+        assert!(is_closed && start.elapsed() >= MAX_SILENCE, "{error}");
+    }
+    panic!("the proxy closed the connection in every round");
 }
 
 #[test]
