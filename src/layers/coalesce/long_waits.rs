@@ -91,10 +91,15 @@ pub(super) fn log_if_due(registry: &Registry, fetch: &Fetch) {
     if followers == 0 {
         return;
     }
-    // A key is logged once, however many fetches `patience` adds for it.
+    // A key is logged once, however many fetches `patience` adds for it. Its oldest fetch records
+    // that, because a newer fetch may get here first if the timer is late.
+    let overdue = registry.overdue.get(&fetch.sent.key);
     let is_logged = |overdue: &Arc<Fetch>| overdue.log_deadline.0.load(SeqCst) == NEVER;
-    let is_key_logged = registry.overdue.get(&fetch.sent.key).iter().any(is_logged);
-    if fetch.log_deadline.0.swap(NEVER, SeqCst) == NEVER || is_key_logged {
+    let is_key_logged = overdue.iter().any(is_logged);
+    let oldest = overdue.first().map_or(fetch, Arc::as_ref);
+    let is_oldest_logged = oldest.log_deadline.0.swap(NEVER, SeqCst) == NEVER;
+    fetch.log_deadline.0.store(NEVER, SeqCst);
+    if is_oldest_logged || is_key_logged {
         return;
     }
     let late = Duration::from_nanos(clock::now().saturating_sub(deadline));
