@@ -6,6 +6,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::thread;
 
 use onceflight::{ErrorKind, OnCancel, Response, Role, RunError};
 use pollster::block_on;
@@ -68,8 +69,7 @@ fn task_that_calls_with_borrowed_work_can_be_spawned() {
         let charge = async { Ok::<_, BoxError>(Response::new(201, order.as_bytes())) };
         one.try_run_async_scoped(&order, charge).await.unwrap().value
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    assert_eq!(runtime.block_on(runtime.spawn(task)).unwrap().data(), b"3 teas");
+    assert_eq!(thread::spawn(|| block_on(task)).join().unwrap().data(), b"3 teas");
 }
 
 #[test]
@@ -132,6 +132,7 @@ fn error_is_shared_and_stored_as_the_last_failure() {
 }
 
 /// `run_async` would refresh in a task of this runtime, and return the old response.
+#[cfg(feature = "tokio")]
 #[test]
 fn stale_response_is_refreshed_in_the_foreground() {
     let [one] = processes(|table| table.ttl(LONG).renew_before(LONG));

@@ -7,6 +7,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use onceflight::{DedupTable, ErrorKind, OnCancel, Outcome, Role, RunError};
@@ -81,7 +82,7 @@ fn task_that_calls_with_borrowed_work_can_be_spawned() {
     const NAMES: [&str; 2] = ["tea", "coffee"];
 
     async fn look_up(name: &str) -> &'static str {
-        tokio::task::yield_now().await;
+        ready(()).await;
         NAMES.into_iter().find(|known| *known == name).unwrap()
     }
 
@@ -96,8 +97,7 @@ fn task_that_calls_with_borrowed_work_can_be_spawned() {
             table.request(&"k").try_run_async_scoped(try_look_up()).await.unwrap().value,
         ]
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    assert_eq!(runtime.block_on(runtime.spawn(task)).unwrap(), ["tea"; 4]);
+    assert_eq!(thread::spawn(|| block_on(task)).join().unwrap(), ["tea"; 4]);
 }
 
 #[test]
@@ -197,6 +197,7 @@ fn at_most_once_repeats_no_work_that_failed_or_was_dropped() {
 }
 
 /// `run_async` would refresh in a task of this runtime, and return the old value.
+#[cfg(feature = "tokio")]
 #[test]
 fn stale_value_is_refreshed_in_the_foreground() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
