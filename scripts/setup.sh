@@ -26,6 +26,7 @@ else
         redis-server redis-cli=redis-tools memcached mariadb=mariadb-client-core pgrep=procps
     need libmicrohttpd-dev pkg-config --exists libmicrohttpd
     need libx11-dev test -e /usr/include/X11/Xlib.h
+    need libsqlite3-dev test -e /usr/include/sqlite3.h
     need postgresql sh -c 'command -v initdb || ls /usr/lib/postgresql/*/bin/initdb'
     need pgbouncer test -x /usr/sbin/pgbouncer
     need libmariadb-dev pkg-config --exists libmariadb
