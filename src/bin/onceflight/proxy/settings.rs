@@ -225,6 +225,8 @@ mod tests {
             ("sqlite:keys.db", "sqlite:keys.db"),
             ("redis://cache:6379/2", "redis://cache:6379/2"),
             ("postgres://ada:ses@me@db/shop", "postgres://***@db/shop"),
+            ("postgresql+psycopg://ada:sesame@db/shop", "postgresql+psycopg://***@db/shop"),
+            ("valkeys://:sesame@cache", "valkeys://***@cache"),
             ("postgres://db/shop?password=sesame", "postgres://db/shop?***"),
             ("postgres://db/shop?password=ses@me", "postgres:***"),
             ("mysql://ada:ses?ame@db/shop", "mysql:***"),
