@@ -240,8 +240,8 @@ impl Builder {
         /// card then stays declined for this key.
         replay_all: bool,
 
-        /// Uses the record names of builds A and B (see `docs/upgrading.md`), and compares raw
-        /// payloads. Set this while such a build uses the same store. Without this option, the
+        /// Uses the record names of builds A and B (see `docs/upgrading-0.1.0.md`), and compares
+        /// raw payloads. Set this while such a build uses the same store. Without this option, the
         /// current build still finds the old build's records, but the old build doesn't find the
         /// current build's records.
         old_names: bool,
