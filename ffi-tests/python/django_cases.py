@@ -40,6 +40,7 @@ import onceflight.django
 from onceflight.django import decide, drop_answers, unknown_outcomes
 from onceflight.django.apps import check_settings
 from onceflight.django.decorators import policy_of
+from onceflight.django.failures import shows_errors
 
 from capi import Thread, until
 
@@ -429,6 +430,11 @@ class Requests(Orders, TestCase):
         for email in ("anna@example.com", "other@example.com"):
             self.assertEqual(self.post("/book/a/", email=email).url, "/done/")
         self.assert_order_count(1)
+
+    def test_the_errors_of_a_lazy_form_are_detected(self):
+        form = SimpleLazyObject(lambda: django_views.OrderForm({}))
+        self.assertEqual((shows_errors({"form": form}), form.is_valid()), (False, False))
+        self.assertTrue(shows_errors({"form": form}))
 
     def test_an_error_message_releases_the_key(self):
         for card in ("0000", "4242", "5555"):

@@ -8,6 +8,7 @@ from typing import Any, Mapping, Optional
 from django.forms import BaseForm
 from django.forms.formsets import BaseFormSet
 from django.http import HttpRequest
+from django.utils.functional import LazyObject, empty
 
 from .decorators import WORK
 from .work import DjangoWork
@@ -16,6 +17,9 @@ from .work import DjangoWork
 def shows_errors(context: Optional[Mapping[str, Any]]) -> bool:
     """Returns whether a context contains a bound form that failed validation. It never triggers validation itself."""
     for value in (context or {}).values():
+        # `isinstance` would evaluate a lazy value that the template may never use. The view has validated no such form.
+        if issubclass(type(value), LazyObject) and value._wrapped is empty:
+            continue
         if isinstance(value, BaseForm) and value.is_bound and value._errors:
             return True
         if isinstance(value, BaseFormSet) and value.is_bound:
