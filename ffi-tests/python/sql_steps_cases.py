@@ -8,7 +8,6 @@ import uuid
 from sqlalchemy import create_engine, make_url, text
 
 from onceflight._once.records import Name, Records
-from onceflight._table.setup_warnings import logging_setup_warnings
 
 
 class Case(unittest.TestCase):
@@ -70,7 +69,7 @@ class Postgres(Case):
         self.execute(f"CREATE SCHEMA {old}; CREATE SCHEMA {new}; SET search_path TO {old}")
         records.create_tables()
         self.execute(f"SET search_path TO {new}, {old}")
-        with self.assertLogs("onceflight", logging.WARNING) as logs, logging_setup_warnings():
+        with self.assertLogs("onceflight", logging.WARNING) as logs:
             records.create_tables()
         self.assertIn(f"schema {new} hides the one in schema {old}", "".join(logs.output))
 
