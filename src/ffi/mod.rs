@@ -11,7 +11,7 @@
 //! | `queue`, `queue_event`, `settle_async` | Calls for event loops | `capi-core` |
 //! | `batch`, `sessions`, `key`, `logging` | Batches, sessions, keys and the log | `capi-core` |
 //! | `admin`, `sql`, `sql_steps` | Operator calls; SQL for the caller's transaction | any store |
-//! | `http`, `http_request`, `http_settle`, `http_reply` | `Idempotency-Key` rules | `capi` |
+//! | `http` | `Idempotency-Key` rules | `capi` |
 //! | `backend` | One interface for in-memory and store-backed tables | |
 //! | `code`, `out`, `request`, `response`, `options`, `http_name` | Shared types | |
 //! | `header` | The header's generator and template, which `build.rs` uses | `header` |
@@ -44,12 +44,6 @@ mod file_locks;
 #[cfg(feature = "capi")]
 mod http;
 mod http_name;
-#[cfg(feature = "capi")]
-mod http_reply;
-#[cfg(feature = "capi")]
-mod http_request;
-#[cfg(feature = "capi")]
-mod http_settle;
 mod key;
 mod lead;
 mod logging;
@@ -72,11 +66,11 @@ mod stale;
 mod stats;
 mod table;
 
+#[cfg(feature = "capi")]
+pub use self::http::*;
 pub use self::http_name::*;
 #[cfg(feature = "store")]
 pub use self::{admin::*, sql::*, sql_steps::*};
-#[cfg(feature = "capi")]
-pub use self::{http::*, http_reply::*, http_request::*, http_settle::*};
 pub use batch::*;
 pub use begin::*;
 pub use cache::*;

@@ -4,16 +4,16 @@ use std::ffi::c_char;
 
 use http::StatusCode;
 
-use super::code::{
+use super::request::{HttpRequest, onceflight_http_request};
+use super::{http_ref, method, onceflight_http, parse_method, with_reply};
+use crate::error::ErrorKind;
+use crate::ffi::code::{
     CallFailure, ONCEFLIGHT_BYPASS, ONCEFLIGHT_E_CANCELLED, ONCEFLIGHT_E_MISMATCH,
     ONCEFLIGHT_E_NOT_KEPT, ONCEFLIGHT_E_OVERLOADED, ONCEFLIGHT_E_TIMEOUT, ONCEFLIGHT_E_TOO_LARGE,
     ONCEFLIGHT_E_UNKNOWN, ONCEFLIGHT_E_WOULD_DEADLOCK, ONCEFLIGHT_OK, entry,
 };
-use super::http::{http_ref, method, onceflight_http, parse_method, with_reply};
-use super::http_request::{HttpRequest, onceflight_http_request};
-use super::key::bytes;
-use super::response::{borrow, onceflight_response};
-use crate::error::ErrorKind;
+use crate::ffi::key::bytes;
+use crate::ffi::response::{borrow, onceflight_response};
 use crate::http::Problem;
 use crate::http::reply::Reply;
 use crate::http::request::{Recipient, cookies};
@@ -184,6 +184,6 @@ pub unsafe extern "C" fn onceflight_http_first_status(
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
         let (rules, method) = unsafe { (&http_ref(http)?.rules, self::method(method)?) };
-        Ok(rules.first_status(&parse_method(method), super::http::status(status)?).as_u16().into())
+        Ok(rules.first_status(&parse_method(method), super::status(status)?).as_u16().into())
     })
 }

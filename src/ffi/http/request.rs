@@ -2,15 +2,15 @@
 
 use std::ffi::{CStr, c_char};
 
-use super::code::{CallFailure, ONCEFLIGHT_BYPASS, ONCEFLIGHT_OK, ONCEFLIGHT_REFUSED};
-use super::http::{
+use super::{
     ONCEFLIGHT_HTTP_OFF, ONCEFLIGHT_HTTP_OPTIONAL, ONCEFLIGHT_HTTP_REQUIRED, ONCEFLIGHT_HTTP_USUAL,
     method, onceflight_http, optional, parse_method, with_reply,
 };
-use super::http_name::onceflight_http_name;
-use super::key::{bytes, text};
-use super::request::{OutFields, Versioned, read};
-use super::response::onceflight_response;
+use crate::ffi::code::{CallFailure, ONCEFLIGHT_BYPASS, ONCEFLIGHT_OK, ONCEFLIGHT_REFUSED};
+use crate::ffi::http_name::onceflight_http_name;
+use crate::ffi::key::{bytes, text};
+use crate::ffi::request::{OutFields, Versioned, read};
+use crate::ffi::response::onceflight_response;
 use crate::fingerprint::Fingerprint;
 use crate::http::credentials::is_credential_header;
 use crate::http::headers::HeaderField;

@@ -4,19 +4,19 @@ use std::ffi::c_char;
 use std::ptr::{null, null_mut};
 use std::time::Duration;
 
-use super::backend::BackendRef;
-use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
-use super::http::{
+use super::request::{HttpRequest, onceflight_http_request};
+use super::{
     ONCEFLIGHT_HTTP_KEEP, ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED, ONCEFLIGHT_HTTP_NOTHING_HAPPENED,
     ONCEFLIGHT_HTTP_USUAL, code_of, http_ref, onceflight_http, status,
 };
-use super::http_request::{HttpRequest, onceflight_http_request};
-use super::key::bytes;
-use super::options::ONCEFLIGHT_DEFAULT;
-use super::request::{OutFields, Versioned, read};
-use super::response::{into_handle, onceflight_response};
-use super::table::{self, onceflight_lead, onceflight_table};
 use crate::error::Error;
+use crate::ffi::backend::BackendRef;
+use crate::ffi::code::{CallFailure, ONCEFLIGHT_OK, entry};
+use crate::ffi::key::bytes;
+use crate::ffi::options::ONCEFLIGHT_DEFAULT;
+use crate::ffi::request::{OutFields, Versioned, read};
+use crate::ffi::response::{into_handle, onceflight_response};
+use crate::ffi::table::{self, onceflight_lead, onceflight_table};
 use crate::http::Keep;
 use crate::http::headers::{self, HeaderField};
 use crate::http::outcome::settlement::{SettleLead, Settlement};

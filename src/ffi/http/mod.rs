@@ -1,5 +1,16 @@
 //! The `Idempotency-Key` rules for servers in any language. The server does the I/O, and these
 //! functions make the decisions.
+//!
+//! This file configures the rules. `request.rs` validates and identifies a request, `settle.rs`
+//! classifies its response, and `reply.rs` builds replays and rejections.
+
+mod reply;
+mod request;
+mod settle;
+
+pub use reply::*;
+pub use request::*;
+pub use settle::*;
 
 use std::ffi::c_char;
 use std::time::Duration;
@@ -39,8 +50,8 @@ pub const ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED: i32 = 6;
 /// A server's rules for the Idempotency-Key header. They are thread-safe, and remain usable after
 /// `fork`.
 pub struct onceflight_http {
-    pub(super) rules: Rules,
-    pub(super) callers: LatestCallers,
+    rules: Rules,
+    callers: LatestCallers,
 }
 
 /// The options of onceflight_http_new. Initialize it with ONCEFLIGHT_HTTP_OPTIONS_INIT.
@@ -241,7 +252,7 @@ unsafe fn rules(options: *const onceflight_http_options) -> Result<Rules, CallFa
 
 /// # Safety
 /// As for `text`.
-pub(super) unsafe fn optional<'a>(
+unsafe fn optional<'a>(
     from: *const c_char,
     argument: &'static str,
 ) -> Result<Option<&'a str>, CallFailure> {
@@ -253,7 +264,7 @@ pub(super) unsafe fn optional<'a>(
     read.map(Some).map_err(|_| CallFailure::invalid(format!("{argument} isn't UTF-8")))
 }
 
-pub(super) fn status(code: i32) -> Result<StatusCode, CallFailure> {
+fn status(code: i32) -> Result<StatusCode, CallFailure> {
     valid_status(code).ok_or_else(|| {
         CallFailure::invalid(format!("{code} isn't a status; pass three digits, such as 200"))
     })
@@ -261,9 +272,7 @@ pub(super) fn status(code: i32) -> Result<StatusCode, CallFailure> {
 
 /// # Safety
 /// `http` is NULL, or points to rules that stay alive while the result is used.
-pub(super) unsafe fn http_ref<'a>(
-    http: *const onceflight_http,
-) -> Result<&'a onceflight_http, CallFailure> {
+unsafe fn http_ref<'a>(http: *const onceflight_http) -> Result<&'a onceflight_http, CallFailure> {
     // SAFETY: the caller upholds this function's safety contract.
     unsafe { http.as_ref() }.ok_or_else(|| CallFailure::null("http"))
 }
@@ -272,13 +281,13 @@ pub(super) unsafe fn http_ref<'a>(
 ///
 /// # Safety
 /// As for `text`.
-pub(super) unsafe fn method<'a>(name: *const c_char) -> Result<&'a str, CallFailure> {
+unsafe fn method<'a>(name: *const c_char) -> Result<&'a str, CallFailure> {
     // SAFETY: the caller upholds this function's safety contract.
     unsafe { optional(name, "method") }?.ok_or_else(|| CallFailure::null("method"))
 }
 
 /// Parses a method. An invalid method is treated as GET, which needs no key.
-pub(super) fn parse_method(method: &str) -> Method {
+fn parse_method(method: &str) -> Method {
     Method::from_bytes(method.as_bytes()).unwrap_or(Method::GET)
 }
 
@@ -304,7 +313,7 @@ pub extern "C" fn onceflight_http_keep(status: i32) -> i32 {
     entry(|| Ok(code_of(Keep::usual(self::status(status)?))))
 }
 
-pub(super) fn code_of(keep: Keep) -> i32 {
+fn code_of(keep: Keep) -> i32 {
     match keep {
         Keep::Response => ONCEFLIGHT_HTTP_KEEP,
         Keep::NothingHappened => ONCEFLIGHT_HTTP_NOTHING_HAPPENED,
@@ -316,7 +325,7 @@ pub(super) fn code_of(keep: Keep) -> i32 {
 ///
 /// # Safety
 /// As for `http_ref`; `response` is NULL or writable.
-pub(super) unsafe fn with_reply(
+unsafe fn with_reply(
     http: *const onceflight_http,
     response: *mut *mut onceflight_response,
     call: impl FnOnce(&onceflight_http, Out<*mut onceflight_response>) -> Result<i32, CallFailure>,
@@ -331,7 +340,7 @@ pub(super) unsafe fn with_reply(
 
 impl Out<*mut onceflight_response> {
     /// Serializes the reply in HTTP/1.1 format into this out-parameter, and returns `code`.
-    pub(super) fn put_reply(self, reply: &Reply<'_>, code: i32) -> i32 {
+    fn put_reply(self, reply: &Reply<'_>, code: i32) -> i32 {
         let mut text = Vec::with_capacity(512 + reply.body.len());
         for (name, value) in reply.fields() {
             for part in [name, b": ", value, b"\r\n"] {
