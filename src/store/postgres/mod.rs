@@ -41,7 +41,6 @@ mod driver;
 mod executor;
 mod fault;
 mod fences;
-pub(super) mod hidden;
 mod listener;
 mod many;
 mod parameters;

@@ -14,10 +14,10 @@
 use std::time::{Duration, Instant};
 
 use super::connection::Connection;
-use super::hidden;
 use super::template::Schema;
 use crate::error::Error;
 use crate::store::pool::ConnectionFailure;
+use crate::store::sql::hidden_table;
 
 /// The migrations in order. Each one upgrades the schema by one version. Existing objects are kept
 /// or recreated, so a migration can be repeated.
@@ -146,11 +146,11 @@ impl Schema {
         if self.is_complete(connection, deadline)? {
             return connection.run("COMMIT", deadline);
         }
-        let hidden_table = connection.query(hidden::QUERY, deadline)?.pop();
+        let hidden = connection.query(hidden_table::QUERY, deadline)?.pop();
         connection.run(&self.fill(&script()), deadline)?;
         connection.run("COMMIT", deadline)?;
-        if let Some(schemas) = hidden_table {
-            hidden::warn(schemas.get(0), schemas.get(1));
+        if let Some(schemas) = hidden {
+            hidden_table::warn(schemas.get(0), schemas.get(1));
         }
         Ok(())
     }

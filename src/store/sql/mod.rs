@@ -14,6 +14,8 @@
 #[cfg(feature = "capi-core")]
 pub(super) mod caller;
 pub(super) mod claim;
+#[cfg(feature = "postgres")]
+pub(super) mod hidden_table;
 #[cfg(feature = "servers")]
 pub(super) mod ops;
 #[cfg(feature = "servers")]

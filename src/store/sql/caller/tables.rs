@@ -56,12 +56,12 @@ pub(super) async fn create(db: &Caller) -> Result<(), Error> {
 
 #[cfg(feature = "postgres")]
 async fn warn_if_hiding(db: &Caller) -> Result<(), Error> {
-    use crate::store::postgres::hidden;
+    use crate::store::sql::hidden_table;
 
-    if let Some(row) = db.query(hidden::QUERY, b"", &[]).await?.rows.pop() {
+    if let Some(row) = db.query(hidden_table::QUERY, b"", &[]).await?.rows.pop() {
         let cells = Cells { row: &row, id: RecordId([0; 16]) };
         let schema = |column| cells.bytes(column).map(String::from_utf8_lossy);
-        hidden::warn(&schema(0)?, &schema(1)?);
+        hidden_table::warn(&schema(0)?, &schema(1)?);
     }
     Ok(())
 }
