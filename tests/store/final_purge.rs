@@ -45,6 +45,10 @@ impl Backlog {
 
 /// Opens a table, leads new keys in one batch, and frees the table.
 fn run_job(store: Arc<dyn Store>, leads: usize) {
+    drop(table_after_job(store, leads));
+}
+
+fn table_after_job(store: Arc<dyn Store>, leads: usize) -> IdempotencyTable {
     let table = IdempotencyTable::builder().store_timeout(MAX_WAIT).over(store).expect("a table");
     let keys: Vec<_> = (0..leads).map(|_| unique()).collect();
     let requests = keys.iter().map(|key| table.request(key).ttl(LONG));
@@ -52,6 +56,7 @@ fn run_job(store: Arc<dyn Store>, leads: usize) {
         |missing: &[usize]| Ok::<_, Infallible>(vec![Response::new(200, b"done"); missing.len()]);
     let Ok(outcomes) = table.try_run_many(requests, work);
     assert!(outcomes.iter().all(Result::is_ok));
+    table
 }
 
 /// On a slow machine, a purge may time out, or a job may last until its regular purge. Such a job
@@ -63,6 +68,20 @@ fn short_lived_table_purges() {
         let started = Instant::now();
         run_job(backlog.open(), ENOUGH_LEADS);
         (started.elapsed() < FIRST_PURGE_DELAY && backlog.len() == 0).then_some(())
+    });
+}
+
+/// A child process cannot open a file that was open at the fork.
+#[test]
+fn purge_of_a_closed_table_closes_the_file_again() {
+    eventually("a purge", || {
+        let backlog = Backlog::new();
+        let store = backlog.open();
+        let table = table_after_job(Arc::clone(&store), ENOUGH_LEADS);
+        table.close();
+        drop(table);
+        let is_open = backlog.0.path().join("records.db-wal").exists();
+        (!is_open && backlog.len() == 0).then_some(())
     });
 }
 

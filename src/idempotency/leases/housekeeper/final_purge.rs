@@ -27,6 +27,9 @@ impl Housekeeper {
         if has_purged || !Token::draw().is_ok_and(|random| is_chosen(leads, random.0[0])) {
             return;
         }
+        // A closed table has released the store's file. The guard closes that file again, because a
+        // forked child could otherwise not open it.
+        let _attachment = self.store.attach_table();
         // A failure is not logged, because a healthy store may need longer than the timeout.
         let _ = self.store.purge(batch_size(leads), clock::instant_after(TIMEOUT));
     }
