@@ -33,7 +33,7 @@ const OWNERS: &str = "SELECT token, epoch, state, attempt, id FROM onceflight_re
 const RECORDS: &str = "SELECT id, scope, `key`, state, fingerprint, epoch, attempt, nullif(lease_until, {never}) - {now},
     nullif(expires_at, {never}) - {now}, status, body, checkpoint FROM onceflight_records WHERE state <> 4 AND id IN ";
 
-const EPOCHS: &str = "SELECT epoch, id FROM onceflight_records WHERE id IN ";
+const EPOCHS: &str = "SELECT epoch, id FROM onceflight_records WHERE state <> 4 AND id IN ";
 
 const INSERT: &str = "INSERT INTO onceflight_records
     (id, scope, `key`, fingerprint, state, token, attempt, taken_over, lease_until, keep, expires_at, watched, created_at) VALUES ";
@@ -157,18 +157,20 @@ pub(super) fn read(
 }
 
 /// Evicts the records of `keys`. The update matches only epochs that were read beforehand. Even if
-/// it reaches the server late, it therefore cannot remove a newer record. Tombstones are included,
-/// so that a batch which finds nothing else flushes the log.
+/// it reaches the server late, it therefore cannot remove a newer record.
+///
+/// A batch that finds only tombstones doesn't flush the log. The table evicts a batch only to claim
+/// the same keys, and that claim makes all earlier commits durable.
 pub(super) fn evict(
     store: &MysqlStore,
     keys: &[&RecordKey],
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
+    let Some(first) = keys.first() else { return Ok(Vec::new()) };
     let look = EPOCHS.to_owned() + &ids(keys.iter().copied());
-    let epochs = |text: &str| {
-        store.pool.with(deadline, |connection| connection.query(text, deadline)).map(by_id)
-    };
-    let mut found = epochs(&look)?;
+    let epochs =
+        || store.pool.with(deadline, |connection| connection.query(&look, deadline)).map(by_id);
+    let mut found = epochs()?;
     let mut changes = String::new();
     for key in keys {
         let id = key.id();
@@ -182,8 +184,8 @@ pub(super) fn evict(
     if changes.pop().is_some() {
         // `change` also succeeds if the request was too large to send, so read the records again to
         // see which ones were evicted.
-        change(store, keys[0].id(), &changes, "SELECT 1", false, deadline)?;
-        found = epochs(&format!("{look} AND state <> 4"))?;
+        change(store, first.id(), &changes, "SELECT 1", false, deadline)?;
+        found = epochs()?;
     }
     Ok(keys.iter().map(|key| !found.contains_key(&key.id())).collect())
 }
