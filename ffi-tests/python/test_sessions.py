@@ -346,6 +346,19 @@ class Life(unittest.TestCase):
         replica = copy.deepcopy(Named("accounts"))
         self.assertEqual((type(replica), replica.name), (Named, "accounts"))
 
+    def test_a_subclass_keeps_its_own_state_methods(self):
+        class Saved(Sessions):
+            def __getstate__(self):
+                return self.snapshot()
+
+            def __setstate__(self, snapshot):
+                vars(self).update(vars(Sessions.restore(snapshot)), is_restored=True)
+
+        sessions = Saved()
+        sessions.register("a", "n", now_ms=0)
+        replica = copy.deepcopy(sessions)
+        self.assertEqual((len(replica), replica.is_restored), (1, True))
+
     def test_a_shallow_copy_shares_the_table(self):
         sessions = Sessions()
         copy.copy(sessions).register("a", "n", now_ms=0)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ctypes
 import math
 from ctypes import byref, c_uint64
-from typing import Callable, ClassVar, Iterable, List, NamedTuple, Optional, Tuple, Union
+from typing import Callable, ClassVar, Dict, Iterable, List, NamedTuple, Optional, Tuple, Union
 
 from ._native import (
     DEFAULT,
@@ -356,13 +356,17 @@ class Sessions:
         check(quick.sessions_stats(self._at, byref(found)))
         return SessionStats(found.sessions, found.response_bytes, found.now_ms)
 
-    def __reduce__(self) -> Tuple[object, ...]:
+    def __getstate__(self) -> Tuple[bytes, Dict[str, object]]:
         # The remaining attributes belong to a subclass or to the application.
         attributes = {name: value for name, value in vars(self).items() if name not in ("_handle", "_turn")}
-        return type(self).restore, (self.snapshot(),), attributes or None
+        return self.snapshot(), attributes
+
+    def __setstate__(self, state: Tuple[bytes, Dict[str, object]]) -> None:
+        snapshot, attributes = state
+        vars(self).update(vars(Sessions.restore(snapshot)), **attributes)
 
     def __copy__(self) -> Sessions:
-        """Returns another reference to the same table. Without this method, ``copy`` would use ``__reduce__``."""
+        """Returns another reference to the same table. Without this method, ``copy`` would take a snapshot."""
         shallow = type(self).__new__(type(self))
         vars(shallow).update(vars(self))
         return shallow
