@@ -1,7 +1,8 @@
-"""Tests the URLs of other clients, and the warning about a new Postgres table that hides another."""
+"""Tests the URLs of other clients, and which warnings the constructor prints."""
 
 import importlib.util
 import os
+import socket
 import subprocess
 import sys
 import unittest
@@ -11,6 +12,21 @@ from stores import PATIENCE
 from support import onceflight
 
 HIDES = "hides the one in schema"
+
+
+def stderr_of_constructor(url):
+    """Constructs a table in a program that has not configured logging."""
+    program = f"import onceflight; onceflight.Table({url!r}, store_timeout={PATIENCE})"
+    environment = {**os.environ, "PYTHONPATH": os.path.dirname(os.path.dirname(onceflight.__file__))}
+    command = [sys.executable, "-c", program]
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=True).stderr
+
+
+class Outage(unittest.TestCase):
+    def test_constructor_leaves_an_outage_to_the_first_call(self):
+        with socket.socket() as refusing:
+            refusing.bind(("127.0.0.1", 0))
+            self.assertEqual(stderr_of_constructor(f"redis://127.0.0.1:{refusing.getsockname()[1]}"), "")
 
 
 @unittest.skipUnless("ONCEFLIGHT_TEST_SERVERS" in os.environ, "needs scripts/servers.sh run")
@@ -54,12 +70,8 @@ class HiddenTable(unittest.TestCase):
         return name
 
     def stderr_of_constructor(self, *search_path):
-        """Constructs a table in a program that has not configured logging."""
         url = f"{os.environ['ONCEFLIGHT_TEST_POSTGRES']}?options=-csearch_path%3D{','.join(search_path)}"
-        program = f"import onceflight; onceflight.Table({url!r}, store_timeout={PATIENCE})"
-        environment = {**os.environ, "PYTHONPATH": os.path.dirname(os.path.dirname(onceflight.__file__))}
-        command = [sys.executable, "-c", program]
-        return subprocess.run(command, env=environment, capture_output=True, text=True, check=True).stderr
+        return stderr_of_constructor(url)
 
     def test_constructor_warns_when_it_creates_a_table_in_front_of_another(self):
         old, new = self.new_schema(), self.new_schema()

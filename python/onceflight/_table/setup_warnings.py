@@ -8,6 +8,10 @@ from typing import Iterator
 from .._native import lib, told
 from . import events
 
+# This starts the warning of src/store/lazy.rs. The first call reports that outage, and a program that is only imported,
+# as in a container's build, must print nothing.
+DEFERRED_OUTAGE = "the store is unavailable"
+
 
 @contextmanager
 def logging_setup_warnings() -> Iterator[None]:
@@ -16,14 +20,19 @@ def logging_setup_warnings() -> Iterator[None]:
     if events.logger.hasHandlers():
         events.flush()
     else:
-        _discard_events()
+        _take_events()  # A program without logging must not print the old events of other tables.
     try:
         yield
     finally:
-        events.flush()
+        for text in _take_events():
+            if not text.startswith(DEFERRED_OUTAGE):
+                events.logger.warning("%s", text)
 
 
-def _discard_events() -> None:
-    """Empties the queue, so that a program without logging does not print the old events of other tables."""
-    while told(lib.log_next, 0)[0] >= 0:
-        pass
+def _take_events() -> list[str]:
+    texts: list[str] = []
+    while True:
+        code, text = told(lib.log_next, 0)
+        if code < 0:
+            return texts
+        texts.append(text)
