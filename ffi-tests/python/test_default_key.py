@@ -13,11 +13,12 @@ import unittest
 from array import array
 from datetime import date, datetime, timedelta, timezone, tzinfo
 from http import HTTPStatus
+from types import ModuleType
 from typing import NamedTuple
 from unittest import mock
 from zoneinfo import ZoneInfo
 
-from onceflight import CalleeFailed, Table, dedupe
+from onceflight import CalleeFailed, NotKept, Table, dedupe
 from onceflight._dedupe.arguments import ArgumentKey
 from onceflight._table import stored
 from onceflight._values.names import encode_argument
@@ -134,6 +135,22 @@ class Functions(Sqlite, unittest.TestCase):
         impostor = functools.wraps(counting)(lambda: None)
         for value in (Local, lambda: None, impostor, Stock(), self.fail, [].append, functools.partial(len)):
             self.assertRaisesRegex(TypeError, "argument 'value'.*key=", load, value)
+
+    def test_errors_for_the_class_of_a_replaced_script_name_the_remedy(self):
+        script = ModuleType("__main__")
+        with mock.patch.dict("sys.modules", __main__=script):
+            exec("import dataclasses\n@dataclasses.dataclass\nclass Query: text: str", vars(script))
+            query = script.Query("tea")
+            load = counting(Table(), lambda value: None)
+            load(query)
+
+        remedy = "top level of an imported module"
+        with mock.patch.dict("sys.modules", __main__=ModuleType("__main__")):  # Another Streamlit session starts.
+            self.assertRaisesRegex(TypeError, f"argument 'value'.*{remedy}", load, query)
+            table = self.table()
+            self.assertRaisesRegex(TypeError, remedy, table.run, query, int)
+            self.assertWarnsRegex(RuntimeWarning, remedy, table.run, "query", lambda: query)
+            self.assertRaisesRegex(NotKept, remedy, table.run, "query", lambda: query)
 
     def test_function_that_is_defined_again_has_new_keys(self):
         load = counting(Table(completed_ttl=60), lambda value: None)

@@ -16,6 +16,7 @@ from typing import Any, Callable
 from uuid import UUID
 
 from .._common.signatures import signature_of
+from .._values.classes import UnnamedClass
 from .._values.names import DEFAULT_KEY, REFERENCE, encode_argument, has_value
 from .owners import number_of, receiver_name
 
@@ -110,11 +111,14 @@ class ArgumentKey:
         except TypeError as error:
             if is_default:
                 return DEFAULT
-            raise TypeError(
+            message = (
                 f"argument {name!r} of {self._title} (a {type(value).__name__}) cannot be part of the default key. "
                 "Pass key= to dedupe: a function that takes the same arguments and returns the values that the "
                 "result depends on, such as IDs"
-            ) from error
+            )
+            if isinstance(error, UnnamedClass):
+                message += f". Alternatively, {error.remedy}"
+            raise TypeError(message) from error
         # Stored keys date from a version in which a class, a function or a time zone had no encoding.
         return DEFAULT if is_default and REFERENCE in encoded else encoded
 

@@ -21,6 +21,16 @@ _CLOUDPICKLES = ("cloudpickle.cloudpickle", "joblib.externals.cloudpickle.cloudp
 _sender: str | None = None
 
 
+class UnnamedClass(TypeError):
+    """The name of a class does not resolve to that class.
+
+    This is true of a local class. It is also true of a class in a Streamlit script, because each session that runs the
+    script replaces ``__main__``.
+    """
+
+    remedy = "define the class once, at the top level of an imported module"
+
+
 def note_sender(script: str) -> None:
     """Records the script that has sent a table to this process."""
     global _sender
@@ -28,13 +38,13 @@ def note_sender(script: str) -> None:
 
 
 def stored_name(kind: type) -> str:
-    """Returns the name of a class. Raises ``TypeError`` if looking up that name would not find this class."""
+    """Returns the name of a class. Raises `UnnamedClass` if looking up that name would not find this class."""
     module = kind.__module__
     if module in ("__main__", "__mp_main__"):
         module = MAIN + (main_script() if _attribute("__main__", kind.__qualname__) is kind else _origin(kind))
     name = f"{module}:{kind.__qualname__}"
     if _imported(name) is not kind and look_up(name) is not kind:
-        raise TypeError(f"{name} couldn't be found by its name when it is read")
+        raise UnnamedClass(f"{name} couldn't be found by its name when it is read, so {UnnamedClass.remedy}")
     return name
 
 

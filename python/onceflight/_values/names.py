@@ -44,7 +44,7 @@ from typing import Any, Callable, Dict, Iterable, Optional, Tuple
 from uuid import UUID
 
 from .._common.keys import join, to_key
-from .classes import class_name, has_name
+from .classes import UnnamedClass, class_name, has_name
 from .containers import encode_container
 from .references import identity_of
 
@@ -310,9 +310,9 @@ def _class(kind: type) -> str:
     try:
         return class_name(kind)
     except TypeError:
-        raise TypeError(
-            f"a {kind.__qualname__} can't identify a request, since another class may have that name: define the class "
-            "once, at the top of a module, or pass text that identifies the value"
+        raise UnnamedClass(
+            f"a {kind.__qualname__} can't identify a request, since another class may have that name: "
+            f"{UnnamedClass.remedy}, or pass text that identifies the value"
         ) from None
 
 
