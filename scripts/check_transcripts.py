@@ -46,8 +46,14 @@ TIMEOUT = 300  # A page that hangs must fail the check instead of blocking it.
 
 # The requests on these pages must arrive while the backend sleeps. A loaded machine can delay one of them, so these
 # pages are repeated if their output differs.
-PAGES_THAT_SLEEP = {"observe.md", "slow-server.md"}
+PAGES_THAT_SLEEP = {"slow-server.md"}
 ATTEMPTS = 5
+
+# Each of these pages uses the files and the shell of an earlier page, whose transcript therefore runs first.
+EARLIER_PAGES = {
+    ROOT / "docs/guides/payment-webhook.md": ROOT / "docs/pay-once.md",
+    ROOT / "docs/guides/unknown-outcomes.md": ROOT / "docs/guides/at-most-once.md",
+}
 
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 FILE_NAME = re.compile(r"(?:#|//|/\*) (\w[\w/-]*\.\w+)(?: \*/)?\n")
@@ -85,6 +91,8 @@ class Command(NamedTuple):
 
 
 def steps_of(page: Path) -> Iterator[File | Command]:
+    if earlier_page := EARLIER_PAGES.get(page.resolve()):
+        yield from steps_of(earlier_page)
     for language, text in BLOCK.findall(page.read_text(encoding="utf-8")):
         if language == "console":
             parts = COMMAND.split(text)[1:]
@@ -252,6 +260,8 @@ def main() -> int:
     options = parser.parse_args()
     pages = [page for page in options.pages or PAGES if any(steps_of(page))]
     pages = [page for page in pages if options.installed or not needs_installation(steps_of(page))]
+    continued = {EARLIER_PAGES.get(page.resolve()) for page in pages}
+    pages = [page for page in pages if page.resolve() not in continued]
     with ThreadPoolExecutor(os.cpu_count()) as threads:
         results = list(threads.map(lambda page: faults_of(page, options.lib_dir.resolve()), pages))
     for faults in results:

@@ -141,7 +141,7 @@ class NightlyJob(unittest.TestCase):
         self.addCleanup(os.chdir, os.getcwd())
         os.chdir(folder.name)
         self.recipe = {}
-        self.assertEqual(self.output(lambda: exec(program_of("nightly-job.md"), self.recipe)), REPORT)
+        self.assertEqual(self.output(lambda: exec(program_of("schedulers.md"), self.recipe)), REPORT)
         self.recipe["datetime"] = Clock
         self.zone = self.recipe["ZoneInfo"]("Europe/Berlin")
 
