@@ -12,6 +12,8 @@ A Rust example can use only onceflight and the crates that its page names, in `c
 scripts/check_transcripts.py runs the `console` blocks, and the files that they use: blocks whose first line is a
 comment with only a file name, such as `# shop.py`.
 
+Every flag of the `onceflight` command must appear in its subcommand's reference.
+
 DIR (target/release) must contain libonceflight.a, libonceflight.so and libonceflight.rlib.
 """
 
@@ -47,6 +49,19 @@ FILE_NAME = re.compile(r"(?://|#|/\*) (\w[\w/-]*\.\w+)(?: \*/)?\n")
 CARGO_ADD = re.compile(r"^cargo add .*|(?<=`)cargo\s+add\s[^`]*", re.MULTILINE)
 CRATE_NAME = re.compile(r"^(?:cargo add )?([\w-]+)", re.MULTILINE)
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
+FLAG = re.compile(r"--\w[\w-]*")
+MAN_SUBCOMMAND = re.compile(r'^\.SH "ONCEFLIGHT (\w+)"$', re.MULTILINE)
+MAN_FLAG = re.compile(rf"^\.TP\n.*?\\fB({FLAG.pattern})", re.MULTILINE)
+
+# These pages in docs/ are the reference of each subcommand that has flags.
+REFERENCES = {
+    "run": ["reference/run.md"],
+    "proxy": ["reference/proxy.md", "reference/coalescing.md"],
+    "check": ["http.md"],
+    "inspect": ["operating.md"],
+    "evict": ["operating.md"],
+    "purge": ["operating.md"],
+}
 
 WARNINGS = ["-Wall", "-Wextra", "-Wpedantic", "-Werror"]
 COMPILERS = {"c": ["gcc", "-std=c11", *WARNINGS], "cpp": ["g++", "-std=c++17", *WARNINGS]}
@@ -217,6 +232,23 @@ def missing_files() -> Iterator[str]:
                 yield f"{place(source, text, found.start())}: there is no {found[0]}"
 
 
+def undocumented_flags() -> Iterator[str]:
+    """Takes the flags from the man page, which a test of the command keeps current."""
+    man_page = (ROOT / "packaging" / "onceflight.1").read_text(encoding="utf-8").replace("\\-", "-")
+    sections = MAN_SUBCOMMAND.split(man_page)[1:]
+    flags = {
+        name.lower(): set(MAN_FLAG.findall(text)) - {"--help"} for name, text in zip(sections[::2], sections[1::2])
+    }
+    for subcommand in sorted({*flags, *REFERENCES}):
+        if subcommand in REFERENCES and not flags.get(subcommand):
+            yield f"the man page has no flags for `onceflight {subcommand}`"
+            continue
+        pages = REFERENCES.get(subcommand, [])
+        reference = "\n".join((ROOT / "docs" / page).read_text(encoding="utf-8") for page in pages)
+        for flag in sorted(flags[subcommand] - set(FLAG.findall(reference))):
+            yield f"`onceflight {subcommand} {flag}` is missing from its reference: {pages}"
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
@@ -227,7 +259,7 @@ def main() -> int:
     lib_dir = options.lib_dir.resolve()
 
     faults = [link for page in pages for link in broken_links(page)]
-    faults += [*unpublished(PAGES[0]), *unlisted_pages(), *missing_files()]
+    faults += [*unpublished(PAGES[0]), *unlisted_pages(), *missing_files(), *undocumented_flags()]
     found = [example for page in pages for example in examples(page)]
     passed = 0
     with ThreadPoolExecutor(2 * (os.cpu_count() or 1)) as threads:
