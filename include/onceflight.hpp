@@ -1017,7 +1017,8 @@ public:
     {
         return check_settled(onceflight_complete_unkept(table_.get(), id_, status));
     }
-    /// Reports that the work had no effect. By default, the first follower becomes the leader.
+    /// Reports that the work had no effect. By default, the first follower becomes the leader. If
+    /// your deadline has ended the work, call `abandon` or `abandon_with` instead.
     Fallible<void> cancel() { return check_settled(onceflight_cancel(table_.get(), id_)); }
     /// Reports that the work had no effect, and gives the followers in this process a response that
     /// is not cached.
@@ -1025,8 +1026,8 @@ public:
     {
         return check_settled(onceflight_cancel_with(table_.get(), id_, status, detail::bytes(body), body.size()));
     }
-    /// Reports that the work may have taken effect. The first follower becomes the leader, unless
-    /// the table has `at_most_once`.
+    /// Reports that the work may have taken effect. A follower becomes the leader, unless the table
+    /// has `at_most_once`. See onceflight_abandon for which one.
     Fallible<void> abandon() { return check_settled(onceflight_abandon(table_.get(), id_)); }
     /// Reports that the work may have taken effect, and gives the followers in this process a
     /// response that is not cached.

@@ -1,12 +1,15 @@
 """Tests the HTTP clients with one hung request, and with overlapping callers that give up early."""
 
+import asyncio
 import queue
 import unittest
 
+import httpx
 from client_cases import PATIENCE, AsyncHttpx, Case, Httpx, Requests
 from test_hangs import BRIEF, Clock, Hangs
 
-from onceflight.client import wish
+from onceflight.client import Coalesce, wish
+from onceflight.httpx import AsyncTransport
 
 from support import Thread, until
 
@@ -113,6 +116,32 @@ class OverHttpx(Cases, unittest.TestCase):
 
 class OverAsyncHttpx(Cases, unittest.TestCase):
     kind = AsyncHttpx
+
+    def test_newest_follower_sends_a_read_after_two_leaders_are_cancelled(self):
+        coalesce, senders = Coalesce(wait=PATIENCE), []
+
+        async def hang(request):
+            senders.append(asyncio.current_task().get_name())
+            await asyncio.Event().wait()
+
+        async def wait_for(condition):
+            await asyncio.to_thread(until, condition)
+
+        async def main():
+            async with httpx.AsyncClient(
+                transport=AsyncTransport(coalesce, httpx.MockTransport(hang)), timeout=PATIENCE
+            ) as client:
+                tasks = {}
+                for waiting, name in enumerate("ABCD"):
+                    tasks[name] = asyncio.create_task(client.get(self.server.url), name=name)
+                    await wait_for(lambda: senders and coalesce.table.stats().waiting == waiting)
+                for count in range(1, len(tasks) + 1):
+                    await wait_for(lambda: len(senders) == count)
+                    tasks[senders[-1]].cancel()
+                await asyncio.wait(tasks.values())
+
+        asyncio.run(main())
+        self.assertEqual(senders, list("ABDC"))
 
 
 class OverRequests(Cases, unittest.TestCase):

@@ -9,7 +9,7 @@ import unittest
 from onceflight import Stale, Table, Timeout, WouldDeadlock
 
 from stores import Sqlite, Thread, on_every_store
-from support import PATIENCE
+from support import PATIENCE, until_waiting
 
 
 class Cases:
@@ -96,6 +96,24 @@ class Cases:
 
             self.assertEqual(asyncio.run(main()), [0, 1, 2])
             self.assertEqual(steps[::2], steps[1::2])
+
+    def test_callers_enter_in_order_of_arrival_although_every_holder_raises(self):
+        table, key, order = self.table(), self.key(), []
+
+        def enter(number):
+            with contextlib.suppress(ValueError), table.one_at_a_time(key):
+                order.append(number)
+                raise ValueError
+
+        with contextlib.suppress(ValueError), table.one_at_a_time(key):
+            threads = []
+            for number in range(4):
+                threads.append(Thread(enter, number))
+                until_waiting(table, number + 1)
+            raise ValueError
+        for thread in threads:
+            thread.result()
+        self.assertEqual(order, [0, 1, 2, 3])
 
     def test_decorated_function_holds_the_lock(self):
         table, key = self.table(), self.key()

@@ -21,7 +21,7 @@ same visitor or ``caller``. Any other response is still shared among all users.
 | an identical request is in flight | no | the same response or error |
 | an identical request has a response within the ttl, except a 5xx or a temporary rejection | no | the same response |
 | a write has gone to its host since the identical request started | yes (1) | its own response |
-| the request in flight timed out, and may be resent | yes, by the first follower | a new, shared response |
+| the request in flight timed out, and may be resent | yes, by one follower | a new, shared response |
 | the request in flight has lost its caller, and must not be resent | no | the same response, when it arrives |
 | an identical request gets a stream of events or JSON lines | no | that stream, from its beginning |
 | it reads, and the cached response is outdated | once, in the background | the old response, immediately |

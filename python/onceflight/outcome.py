@@ -314,7 +314,10 @@ class Lead:
         self._settle("complete_for", status, data, len(data), _native.to_ms(ttl, 0))
 
     def cancel(self) -> None:
-        """The work had no effect: the next caller in line leads, or the key is free again."""
+        """The work had no effect: the next caller in line leads, or the key is free again.
+
+        If your deadline has ended the work, ``abandon`` instead, because that caller may have no time left either.
+        """
         self._settle("cancel")
 
     def cancel_with(self, data: Bytes = b"", status: int = 0) -> None:
@@ -324,6 +327,7 @@ class Lead:
 
     def abandon(self) -> None:
         """The work may have had an effect: the next caller in line leads, or nobody does, by the table's policy.
+        Every second consecutive abandonment passes the lead to the newest caller instead, which has the most time left.
 
         If this raises StoreFailed, the lead is over, and this process tells the store later.
         """

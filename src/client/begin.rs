@@ -144,7 +144,7 @@ impl Exchange {
         let settings = self.call.settings;
         match outcome::receive(result, self.call.options.max_response, self.call.consumer) {
             ReceivedResponse::Buffered(outcome) if outcome.is_timeout() && self.call.repeatable => {
-                self.cancel();
+                self.pass_on();
                 outcome.to_response(&settings)
             }
             ReceivedResponse::Buffered(outcome) => {
@@ -152,7 +152,7 @@ impl Exchange {
             }
             ReceivedResponse::Failed(outcome, error) => {
                 match (outcome.is_timeout(), self.call.repeatable) {
-                    (true, true) => self.cancel(),
+                    (true, true) => self.pass_on(),
                     (true, false) => drop(self.complete(SharedOutcome::unknown())),
                     (false, _) => drop(self.complete(outcome)),
                 }

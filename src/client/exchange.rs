@@ -44,17 +44,18 @@ impl Exchange {
 
     pub fn end(self, outcome: SharedOutcome) {
         if outcome.is_timeout() && self.call.repeatable {
-            self.cancel();
+            self.pass_on();
         } else {
             self.complete(outcome);
         }
     }
 
-    /// Cancels the lead, so that a follower sends the request again. That follower may have a
-    /// longer timeout.
-    pub fn cancel(self) {
+    /// Gives up the lead, so that a follower sends the request again.
+    pub fn pass_on(self) {
         let waiters = self.lead.followers();
-        let _ = self.lead.cancel();
+        // Abandoning lets the table skip followers that have no time left. Without followers, it
+        // would only make the table remember a lost attempt.
+        let _ = if waiters > 0 { self.lead.abandon() } else { self.lead.cancel() };
         self.call.emit(EventKind::Failed, waiters);
     }
 

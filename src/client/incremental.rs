@@ -164,10 +164,10 @@ impl Read for LeaderReader {
 }
 
 impl Drop for LeaderReader {
-    /// Handles a leader that stops reading early. A repeatable request is cancelled so that a
-    /// follower can send it again. Any other request has been executed, so it isn't sent again. Its
-    /// followers get the complete response if a background thread is reading it, and otherwise the
-    /// truncated response.
+    /// Handles a leader that stops reading early. The lead of a repeatable request passes to a
+    /// follower, which can send it again. Any other request has been executed, so it isn't sent
+    /// again. Its followers get the complete response if a background thread is reading it, and
+    /// otherwise the truncated response.
     fn drop(&mut self) {
         self.0.read_ahead(); // A follower may have joined without calling this yet.
         let mut state = self.0.state.lock();
@@ -178,7 +178,7 @@ impl Drop for LeaderReader {
         let body = mem::take(&mut state.body);
         drop(state);
         if exchange.call.repeatable {
-            exchange.cancel();
+            exchange.pass_on();
         } else {
             exchange.complete(SharedOutcome::Response {
                 head,

@@ -21,7 +21,7 @@ pub const ONCEFLIGHT_PROMOTE: u64 = 0;
 /// All followers receive ONCEFLIGHT_E_CANCELLED.
 pub const ONCEFLIGHT_FAIL_ALL: u64 = 1;
 
-/// The first follower, or else the next caller, becomes the leader. This is the default for
+/// A follower, or else the next caller, becomes the leader. This is the default for
 /// `on_lease_expired`.
 pub const ONCEFLIGHT_TAKE_OVER: u64 = 0;
 /// The key is blocked, and all callers receive ONCEFLIGHT_E_UNKNOWN.

@@ -137,6 +137,9 @@ pub unsafe extern "C" fn onceflight_complete_oversized(
 /// Settles a lead whose work failed without any effect.
 ///
 /// The first follower becomes the leader, unless the table's `on_cancel` is ONCEFLIGHT_FAIL_ALL.
+///
+/// If your deadline has ended the work, call onceflight_abandon or onceflight_fail_with instead,
+/// because the first follower may have no time left either.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_cancel(
     table: *const onceflight_table,
@@ -148,8 +151,9 @@ pub unsafe extern "C" fn onceflight_cancel(
 
 /// Settles a lead whose work failed, but may have taken effect.
 ///
-/// The first follower, or else the next caller, becomes the leader. With `at_most_once`, the key is
-/// blocked instead.
+/// The first follower, or else the next caller, becomes the leader. However, every second
+/// consecutive abandonment passes the lead to the newest follower, which has the most time left if
+/// all callers have the same timeout. With `at_most_once`, the key is blocked instead.
 ///
 /// @retval ONCEFLIGHT_E_STORE The lead has ended, and the library updates the store later.
 #[unsafe(no_mangle)]

@@ -65,6 +65,18 @@ pub(crate) struct SeenLead {
     pub seen_at: Sequence,
 }
 
+/// Why a group's leader passes the permit on. The reason decides which follower is next (see
+/// `table/flight.rs`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeadEnd {
+    /// The leader has abandoned or dropped its lead.
+    Abandoned,
+    /// The work never started, as with an offer that is not accepted.
+    Unused,
+    /// The lead has ended in any other way.
+    Other,
+}
+
 /// The outcome that a group's followers share.
 #[derive(Clone)]
 pub(crate) enum GroupOutcome {
@@ -171,9 +183,14 @@ impl LocalGroups {
 
     /// Gives the permit to the next follower, which queries the store for the outcome of `lead` or
     /// of a later lead.
-    pub fn pass_on(&self, group: u64, lead: SeenLead) {
-        let _ = self.flights.set_note(lead_id(group), [lead.epoch, lead.seen_at.0]);
-        let _ = self.flights.settle(lead_id(group), Settle::Cancel);
+    pub fn pass_on(&self, group: u64, lead: SeenLead, end: LeadEnd) {
+        let id = lead_id(group);
+        let _ = self.flights.set_note(id, [lead.epoch, lead.seen_at.0]);
+        let _ = match end {
+            LeadEnd::Abandoned => self.flights.release(id, true),
+            LeadEnd::Unused => self.flights.release(id, false),
+            LeadEnd::Other => self.flights.settle(id, Settle::Cancel),
+        };
     }
 
     /// Ends a group, and lets each follower do its own work.
@@ -346,7 +363,7 @@ impl ClaimPermit {
 impl Drop for ClaimPermit {
     fn drop(&mut self) {
         if self.group != 0 {
-            let _ = self.groups.flights.settle(lead_id(self.group), Settle::Cancel);
+            let _ = self.groups.flights.release(lead_id(self.group), false);
         }
     }
 }

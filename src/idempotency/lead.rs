@@ -209,6 +209,9 @@ impl<'t> Lead<'t> {
 
     /// Cancels: this attempt had no effect, and the next caller leads. If an earlier attempt was
     /// lost, the next leader still learns that from its [`attempt`](Self::attempt).
+    ///
+    /// If your deadline has ended the work, [`abandon`](Self::abandon) the lead or share the
+    /// failure instead, because the next caller may have no time left either.
     pub fn cancel(self) -> Result<(), Error> {
         self.settle(Settle::Cancel)
     }
@@ -227,7 +230,8 @@ impl<'t> Lead<'t> {
     }
 
     /// Abandons: the work may have happened. The next caller takes over, or the key is blocked,
-    /// depending on the table's policy.
+    /// depending on the table's policy. Within a process, the next caller is chosen as [in
+    /// memory](crate::Lead::abandon).
     pub fn abandon(self) -> Result<(), Error> {
         self.settle(Settle::Abandon)
     }

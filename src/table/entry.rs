@@ -186,6 +186,11 @@ impl FollowerQueue for Followers {
         others.find(|(_, follower)| may_lead(follower.options.recovers)).map(|(id, _)| *id)
     }
 
+    fn newest(&self, may_lead: impl Fn(bool) -> bool) -> Option<LeadId> {
+        let mut active = self.0.iter().filter(|(_, follower)| !follower.is_paused);
+        active.rfind(|(_, follower)| may_lead(follower.options.recovers)).map(|(id, _)| *id)
+    }
+
     fn has_paused(&self) -> bool {
         !self.0.is_empty() && self.0.values().any(|follower| follower.is_paused)
     }

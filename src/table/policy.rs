@@ -36,8 +36,9 @@ pub enum OnCancel {
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnLeaseExpired {
-    /// The first follower, or else the next caller, becomes the leader. The work may run twice;
-    /// external systems can tell the attempts apart by their [fence](crate::Lead::fence).
+    /// [A follower](crate::Lead::abandon), or else the next caller, becomes the leader. The work
+    /// may run twice; external systems can tell the attempts apart by their
+    /// [fence](crate::Lead::fence).
     #[default]
     TakeOver,
     /// The key is blocked. Callers get [`Unknown`](crate::ErrorKind::Unknown) until the old leader

@@ -107,6 +107,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.settle_by(lead, |counters, entry| (how.event(counters), entry.followers()))
     }
 
+    /// Passes a lead to a follower without recording a lost attempt. See [`FlightEvent::Release`].
+    #[cfg(feature = "store")]
+    pub fn release(&self, lead: LeadId, is_abandoned: bool) -> Result<(), Error> {
+        self.settle_by(lead, |_, _| ((FlightEvent::Release { is_abandoned }, None), ()))
+    }
+
     /// Ends a lead whose work has failed, and gives its followers a response that describes the
     /// failure. Returns how many followers there were.
     ///

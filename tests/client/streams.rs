@@ -3,6 +3,8 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
+use test_support::polling::wait_until;
+
 use super::*;
 
 const HEAD: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\nconnection: close\r\n";
@@ -67,6 +69,32 @@ fn leader_reads_incrementally_and_follower_gets_whole_body() {
         assert_eq!(second.join().unwrap(), "Tea is ready");
     });
     assert_eq!(kinds(&events), [EventKind::Led, EventKind::Shared]);
+}
+
+#[test]
+fn newest_follower_sends_a_read_after_two_leaders_have_given_up() {
+    let server = Stream::new();
+    let (agent, _, coalesce) = agent(|builder| builder);
+    let get = || agent.get(&server.url).call().unwrap();
+    let (responded, responses) = std::sync::mpsc::channel();
+    let mut leader = server.opened_by(&get);
+    let leaders = thread::scope(|scope| {
+        for number in 1..=3 {
+            let responded = &responded;
+            scope.spawn(move || responded.send((number, get())).unwrap());
+            wait_until("a follower", || coalesce.stats().waiting == number);
+        }
+        let mut leaders = Vec::new();
+        for _ in 0..3 {
+            drop(leader.0);
+            let connection = server.accept();
+            let (number, response) = responses.recv_timeout(TIMEOUT).unwrap();
+            leaders.push(number);
+            leader = (response, connection);
+        }
+        leaders
+    });
+    assert_eq!(leaders, [1, 3, 2]);
 }
 
 /// Dropping the first response unread must not allow a second payment.

@@ -32,6 +32,7 @@ mod many;
 mod missing_ttl;
 mod optimizations;
 mod queue;
+mod recovery;
 mod regressions;
 mod request_keys;
 mod run;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use onceflight::ErrorKind;
 
-use crate::harness::{A, Fixture, LONG_TTL, Observed, SECOND, check, threads};
+use crate::harness::{A, Fixture, LONG_TTL, ModelLead, Observed, SECOND, check, threads};
 
 /// Followers are dropped while they have an offer, and while it expires. The offer passes to the
 /// remaining follower and no further.
@@ -58,6 +58,58 @@ fn offer_races_with_timeout() {
         });
         let stats = fixture.assert_quiescent(&[A]);
         assert_eq!(stats.in_flight, 0, "{stats:?}");
+        fixture.assert_no_leak();
+    });
+}
+
+/// Returns the second leader of a flight whose first leader has abandoned it.
+fn successor_of_abandoned_lead(fixture: &Fixture) -> ModelLead<'_> {
+    let first = fixture.lead(A);
+    let follower = fixture.follow(A);
+    first.abandon().unwrap();
+    fixture.record_begin(follower.wait()).expect("the only follower leads")
+}
+
+/// The offer reaches the newest follower, although the condvar may wake an older one.
+#[test]
+fn newest_follower_leads_after_two_abandonments() {
+    check(|| {
+        let fixture = Fixture::new(|table| table);
+        let f = &fixture;
+        let second = successor_of_abandoned_lead(f);
+        let followers = [f.follow(A), f.follow(A), f.follow(A)];
+        threads(|s| {
+            for (caller, follower) in (1..).zip(followers) {
+                s.spawn(move || {
+                    let expected = if caller == 3 { Observed::Led } else { Observed::Shared(3) };
+                    assert_eq!(f.finish_exclusive(follower.wait(), caller), expected);
+                });
+            }
+            second.abandon().unwrap();
+        });
+        fixture.assert_quiescent(&[A]);
+        fixture.assert_no_leak();
+    });
+}
+
+/// The newest follower leaves, and another caller joins, while the lead is offered to the newest
+/// follower. Exactly one of the remaining callers does the work.
+#[test]
+fn offer_to_newest_follower_races_with_its_departure() {
+    check(|| {
+        let fixture = Fixture::new(|table| table.completed_ttl(LONG_TTL));
+        let f = &fixture;
+        let second = successor_of_abandoned_lead(f);
+        let oldest = f.follow(A);
+        let newest = f.follow(A);
+        threads(|s| {
+            s.spawn(move || assert_has_value(f.finish_exclusive(oldest.wait(), 1)));
+            s.spawn(move || drop(newest));
+            s.spawn(|| assert_has_value(f.finish_exclusive(f.table.begin(&A), 2)));
+            second.abandon().unwrap();
+        });
+        assert_eq!(fixture.completions(), 1);
+        fixture.assert_quiescent(&[A]);
         fixture.assert_no_leak();
     });
 }

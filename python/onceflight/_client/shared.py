@@ -6,9 +6,9 @@
 |-|-|
 | has its complete response | get that response, as a ``ResponseData`` |
 | gets a stream that ``is_fanned_out`` | read the same stream: ``STREAMED`` |
-| has lost its caller or timed out, and may be resent | the first follower sends it again |
+| has lost its caller or timed out, and may be resent | one of them sends it again |
 | has lost its caller, and must not be resent | get the response, because the request continues (``detached``) |
-| has timed out before anything was sent, and ``is_direct`` | the first follower sends it, even a POST without a key |
+| has timed out before anything was sent, and ``is_direct`` | one of them sends it, even a POST without a key |
 | is read-only, and gets an unshared event stream or is streamed by its caller | send their own requests |
 | is read-only, has an added credential, and gets a private response | get it if they are for the same known user |
 | has a response that is too long to share, and may be resent | send their own requests |
@@ -187,14 +187,23 @@ class SharedRequest:
             ttl, data = head.cache_ttl(call), head.pack(self._generation, self._body)
             self._settle("led", lambda: complete(lead, call, ttl, data, head.status))
         elif self._follower_may_resend(error):
-            self._settle("failed", lead.cancel)  # A follower may have a longer timeout.
+            self._settle("failed", self._pass_on)
         else:
             has_error = isinstance(error, Exception)  # Without an exception, the first caller has stopped waiting.
             name = type(error).__name__ if has_error else "ReadError"
             self._fail("failed", name, f"an identical request failed: {error}" if has_error else "", error)
 
+    def _pass_on(self) -> None:
+        """Gives up the lead, so that a follower sends the request again."""
+        # Abandoning lets the table skip followers that have no time left. Without followers, it would only make the
+        # table remember a lost attempt.
+        if self.followers():
+            self._lead.abandon()
+        else:
+            self._lead.cancel()
+
     def _follower_may_resend(self, error: Optional[BaseException]) -> bool:
-        """Returns whether the first follower resends the request instead of getting this error."""
+        """Returns whether a follower resends the request instead of getting this error."""
         call = self.call
         if not isinstance(error, Exception):  # The first caller has stopped waiting.
             return call.anyone_may_resend()

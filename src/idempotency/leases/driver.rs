@@ -32,9 +32,9 @@ use super::counters::{Counters, increment};
 use super::housekeeper::Housekeeper;
 use super::notes::{Notes, Timing};
 use super::registry::{ActiveLead, LeaseRegistry, Reservation};
-use super::state::{Action, Effects, Event, Followers};
+use super::state::{Action, Effects, Event, Followers, Phase};
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::group::LocalGroups;
+use crate::idempotency::group::{LeadEnd, LocalGroups};
 use crate::idempotency::hook::Settlement;
 use crate::idempotency::pool::{Timer, WorkerPool};
 use crate::platform::{clock, fork};
@@ -178,7 +178,13 @@ impl LeadDriver {
         }
         let (lead, effects) = self.registry.apply(id, event)?;
         if effects.followers == Followers::QueryStore {
-            self.groups.pass_on(id, lead.as_seen());
+            // A write is in flight if the lead ends because its leader has gone.
+            let end = match lead.state.phase {
+                Phase::Working if lead.state.write.is_in_flight() => LeadEnd::Abandoned,
+                Phase::Cancelled => LeadEnd::Unused,
+                _ => LeadEnd::Other,
+            };
+            self.groups.pass_on(id, lead.as_seen(), end);
         }
         Some((lead, effects))
     }

@@ -7,7 +7,8 @@
 use super::*;
 use crate::table::policy::{OnCancel, OnLeaseExpired};
 use FlightEvent::{
-    Abandon, AbandonWith, Cancel, CancelWith, Close, Complete, Forget, PassOn, Reclaim, Time,
+    Abandon, AbandonWith, Cancel, CancelWith, Close, Complete, Forget, PassOn, Reclaim, Release,
+    Time,
 };
 use ToFollowers::Bypass;
 
@@ -15,6 +16,7 @@ const A: LeadId = LeadId::new(1).unwrap();
 const B: LeadId = LeadId::new(2).unwrap();
 const C: LeadId = LeadId::new(3).unwrap();
 const D: LeadId = LeadId::new(4).unwrap();
+const E: LeadId = LeadId::new(5).unwrap();
 
 const SECOND: Timestamp = 1_000_000_000;
 /// The expiry of all later leases.
@@ -121,6 +123,70 @@ fn followers_lead_in_arrival_order() {
         (ACCEPT, "D leads after a loss"), // C can't say that nothing happened
     ]);
     assert_eq!(4, last.flight.attempt());
+}
+
+#[test]
+fn every_second_abandonment_offers_the_lead_to_the_newest_follower() {
+    for abandon in [Abandon, Release { is_abandoned: true }] {
+        let second = led(&[B, C, D, E]).after(abandon).after(ACCEPT);
+        let third = second.sequence(&[(abandon, "offered to E; E is called")]).after(ACCEPT);
+        let fourth = third.sequence(&[(abandon, "offered to C; C is called")]).after(ACCEPT);
+        fourth.after(begin(A)).each(&[(abandon, "offered to A; A is called")]);
+    }
+}
+
+#[test]
+fn other_ends_of_a_lead_restart_the_count_of_abandonments() {
+    let second = led(&[B, C, D, E]).after(Abandon).after(ACCEPT);
+    let expired = second.clone().at(LATER);
+    for offered in [
+        second.clone().after(Cancel),
+        expired.clone().after(Time),
+        expired.clone().after(Time).after(Abandon),
+        expired.after(begin(A)),
+    ] {
+        offered.after(ACCEPT).each(&[(Abandon, "offered to D; D is called")]);
+    }
+    for lost in [second.after(AbandonWith(Bypass)), led(&[]).after(Abandon)] {
+        let followed = lost.after(begin(B)).after(begin(C)).after(begin(D));
+        followed.each(&[(Abandon, "offered to C; C is called")]);
+    }
+}
+
+#[test]
+fn follower_that_never_starts_the_work_does_not_affect_the_count() {
+    let offered = led(&[B, C, D, E]).after(Abandon);
+    let released = offered.clone().after(ACCEPT).after(Release { is_abandoned: false });
+    for offered in [offered.after(PassOn), released] {
+        offered.after(ACCEPT).each(&[(Abandon, "offered to E; E is called")]);
+    }
+}
+
+#[test]
+fn offer_that_the_newest_follower_does_not_accept_goes_to_the_first() {
+    let offered = led(&[B, C, D, E]).after(Abandon).after(ACCEPT).after(Abandon);
+    offered.at(SECOND).each(&[
+        (PassOn, "offered to C; C is called"),
+        (Time, "offered to C; E goes to the end; C is called"),
+    ]);
+}
+
+#[test]
+fn under_hold_the_newest_follower_must_recover_too() {
+    let first = led(&[]).hold().after(recover(B)).after(recover(C));
+    let second = first.clone().after(recover(D)).after(begin(E)).after(Abandon).after(ACCEPT);
+    second.each(&[(Abandon, "offered to D; D is called")]);
+    let last = first.after(begin(E)).after(Abandon).after(PassOn).after(ACCEPT);
+    last.each(&[(Abandon, "lost; all get Unknown")]);
+}
+
+#[test]
+fn release_records_no_lost_attempt() {
+    for is_abandoned in [false, true] {
+        let release = Release { is_abandoned };
+        let offered = led(&[B]).after(release);
+        offered.sequence(&[(ACCEPT, "B leads after a cancel"), (release, "over")]);
+    }
 }
 
 #[test]
@@ -288,6 +354,10 @@ impl FollowerQueue for Queue {
         others.find(|it| may_lead(it.recovers)).map(|it| it.id)
     }
 
+    fn newest(&self, may_lead: impl Fn(bool) -> bool) -> Option<LeadId> {
+        self.0.iter().rfind(|follower| may_lead(follower.recovers)).map(|follower| follower.id)
+    }
+
     fn has_paused(&self) -> bool {
         false
     }
@@ -358,7 +428,7 @@ impl Case {
             self.queue.0.push(Follower { id, recovers, blocks: false, deadline: NEVER });
         }
         if effects.requeue {
-            self.queue.0.rotate_left(1);
+            self.queue.0.sort_by_key(|follower| Some(follower.id) == effects.returned);
         }
         if effects.delivery.is_some() {
             self.queue.0.clear();
@@ -383,7 +453,7 @@ impl Case {
 }
 
 fn name(id: LeadId) -> char {
-    ['A', 'B', 'C', 'D'][usize::try_from(id.get()).unwrap() - 1]
+    ['A', 'B', 'C', 'D', 'E'][usize::try_from(id.get()).unwrap() - 1]
 }
 
 /// Describes the state of a flight and the effects of its last event.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{LeadDriver, check_lease, check_len};
 use crate::error::Error;
+use crate::idempotency::group::LeadEnd;
 use crate::idempotency::leases::failure;
 use crate::idempotency::leases::registry::ActiveLead;
 use crate::idempotency::leases::state::{Action, Event, MIN_HEARTBEAT_INTERVAL};
@@ -80,7 +81,7 @@ impl LeadDriver {
     /// Carries out [`Action::ReleaseFollowers`].
     fn release_followers(&self, lead: &ActiveLead) {
         if lead.state.has_group {
-            self.groups.pass_on(lead.id, lead.as_seen());
+            self.groups.pass_on(lead.id, lead.as_seen(), LeadEnd::Other);
             self.apply(lead.id, Event::FollowersReleased);
         }
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::LeadDriver;
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::group::{GroupOutcome, Sequence, SequencedOutcome};
+use crate::idempotency::group::{GroupOutcome, LeadEnd, Sequence, SequencedOutcome};
 use crate::idempotency::hook::{SettledLead, Settlement};
 use crate::idempotency::leases::counters::increment;
 use crate::idempotency::leases::housekeeper;
@@ -60,7 +60,8 @@ impl LeadDriver {
                 Settle::Cancel if !promotes => {
                     share(GroupOutcome::Failed(ErrorKind::Cancelled.into()));
                 }
-                Settle::Cancel | Settle::Abandon => self.groups.pass_on(id, lead.as_seen()),
+                Settle::Cancel => self.groups.pass_on(id, lead.as_seen(), LeadEnd::Other),
+                Settle::Abandon => self.groups.pass_on(id, lead.as_seen(), LeadEnd::Abandoned),
                 Settle::CancelWith(response)
                 | Settle::Refuse(response)
                 | Settle::AbandonWith(response) => share(GroupOutcome::Shared(response)),
@@ -173,7 +174,7 @@ impl LeadDriver {
         }
         match effects.followers {
             Followers::Unchanged => {}
-            Followers::QueryStore => self.groups.pass_on(lead.id, lead.as_seen()),
+            Followers::QueryStore => self.groups.pass_on(lead.id, lead.as_seen(), LeadEnd::Other),
             Followers::Share => self.share(&lead, sequence, GroupOutcome::Shared(response.clone())),
         }
     }
