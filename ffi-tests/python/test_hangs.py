@@ -336,6 +336,46 @@ class Cases(Hangs):
                 self.assertRaises(Timeout, table.begin, key, timeout=BRIEF)
             self.assertEqual([line[:25] for line in self.logged], ["callers have waited 31 s "] * is_logged)
 
+    def lose_leader(self, table, key, lead, clock):
+        """Lets one caller give up on a lead, whose lease then expires after 20 seconds."""
+        self.assertRaises(Timeout, table.begin, key, timeout=BRIEF)
+        clock.now += 20
+        lead.renew(0.001)
+
+    def test_work_that_always_outlasts_its_lease_is_logged_once(self):
+        clock = Clock(self)
+        clock.now = int(clock.now) + 3600  # A wait counts only from the start of its lead, which is a real time.
+        for begin in (lambda: table.begin(key), lambda: asyncio.run(table.aio.begin(key))):
+            table, key, leads = self.table(lease=LONG, heartbeat=False), self.key(), []
+            self.messages.clear()
+            for lines in (0, 0, 1, 1, 1):
+                leads.append(begin())
+                self.lose_leader(table, key, leads[-1], clock)
+                self.assertEqual(len(self.logged), lines)
+            self.assertRegex(self.logged[0], "^callers have waited 40 s .*their leases expired")
+
+    def test_function_that_takes_over_is_logged_only_after_two_expired_leases(self):
+        clock = Clock(self)
+        for expiries in (1, 2):
+            table, key, work, leads = self.table(lease=LONG, heartbeat=False), self.key(), Work(self), []
+            for _ in range(expiries):
+                leads.append(table.begin(key))
+                self.lose_leader(table, key, leads[-1], clock)
+            clock.now += 100
+            self.hang(work, lambda: table.run(key, work, timeout=PATIENCE))
+            self.assertRaises(Timeout, table.run, key, work, timeout=BRIEF)
+            self.assertEqual(len(self.logged), expiries - 1)
+
+    def test_cancel_between_expired_leases_restarts_the_count(self):
+        table, key, clock, leads = self.table(lease=LONG, heartbeat=False), self.key(), Clock(self), []
+        for _ in range(3):
+            leads.append(table.begin(key))
+            self.lose_leader(table, key, leads[-1], clock)
+            lead = table.begin(key)
+            self.assertRaises(Timeout, table.begin, key, timeout=BRIEF)
+            lead.cancel()
+        self.assertEqual(self.logged, [])
+
     def test_stream_counts_from_its_last_item(self):
         table, scope, clock = self.table(), self.key(), Clock(self)
 
@@ -373,6 +413,15 @@ class Memory(InMemory, Cases, unittest.TestCase):
     advice = "set lease"
     limit = {"lease": LIMIT}
     long_enough = BRIEF
+
+    def test_forgotten_leads_are_not_added_up(self):
+        table, clock, leads = self.table(), Clock(self), []
+        for _ in range(4):
+            leads.append(table.begin("k"))
+            self.assertRaises(Timeout, table.begin, "k", timeout=BRIEF)
+            clock.now += 20
+            table.forget("k")
+        self.assertEqual(self.logged, [])
 
     def test_leads_that_are_cancelled_with_their_followers_are_not_added_up(self):
         table, clock = self.table(completed_ttl=LONG), Clock(self)
@@ -458,6 +507,23 @@ class Stores(Sqlite, Cases, unittest.TestCase):
                 self.assertRaises(Timeout, table.run, key, self.fail, timeout=BRIEF)
             clock.now += 10
         self.assertEqual(self.logged, [])
+
+    def test_hung_work_of_another_process_is_logged_with_a_ttl_function(self):
+        options = {"ttl": lambda _: LONG, "timeout": BRIEF}
+        clock = Clock(self)
+        self.patch(waits, CHECK_INTERVAL=LONG)
+        for call in (
+            lambda: table.run(key, self.fail, **options),
+            lambda: asyncio.run(table.aio.run(key, self.fail, **options)),
+        ):
+            table, key = self.table(), self.key()
+            self.messages.clear()
+            with self.table().begin(key):
+                # After a longer pause than the log's threshold, the key may have another leader.
+                for pause, lines in ((60, 0), (20, 0), (20, 0), (20, 1), (20, 1)):
+                    self.assertRaises(Timeout, call)
+                    self.assertEqual(len(self.logged), lines)
+                    clock.now += pause
 
     def test_outcome_ends_the_count_for_another_process(self):
         for call in (

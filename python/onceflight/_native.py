@@ -89,6 +89,7 @@ class Request(ctypes.Structure):
         ("stale_for_ms", c_uint64),
         ("renew_before_ms", c_uint64),
     ]
+    has_ttl_function = False  # Only the package reads this attribute.
 
 
 class Event(ctypes.Structure):

@@ -129,6 +129,15 @@ class Grant:
             if other is not leader:
                 restore_leader(leading, self.name, leader, other)
 
+    def attempt(self) -> int:
+        """Returns the lead's attempt number, or 0 if the lead has ended."""
+        info = _native.LeadInfo(ctypes.sizeof(_native.LeadInfo))
+        if _native.lib.lead_details(self.core.pointer, self.event.lead, byref(info)):
+            return 0
+        if info.checkpoint:
+            _native.lib.response_free(info.checkpoint)
+        return int(info.attempt)
+
     def stale(self) -> Optional[Response]:
         """The stale response that its lead renews."""
         holder = Grant(self.core)

@@ -73,6 +73,8 @@ pub(crate) enum LeadEnd {
     Abandoned,
     /// The work never started, as with an offer that is not accepted.
     Unused,
+    /// The lease has expired, or the store has rejected its renewal.
+    Expired,
     /// The lead has ended in any other way.
     Other,
 }
@@ -189,6 +191,10 @@ impl LocalGroups {
         let _ = match end {
             LeadEnd::Abandoned => self.flights.release(id, true),
             LeadEnd::Unused => self.flights.release(id, false),
+            LeadEnd::Expired => {
+                self.flights.mark_expired(id);
+                self.flights.settle(id, Settle::Cancel)
+            }
             LeadEnd::Other => self.flights.settle(id, Settle::Cancel),
         };
     }

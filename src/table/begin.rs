@@ -364,11 +364,16 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let id = entries.next_id(hash);
         let LeadOptions { lease, recovers, .. } = request.options;
         let begin = FlightEvent::Begin { id, until: clock::after(lease), recovers };
+        let had_leader = entries.at(slot).flight.has_leader();
         match self.apply(local, entries, slot, begin, None, deferred) {
             ToCaller::Unknown => return Err(ErrorKind::Unknown.into()),
             ToCaller::Lead(reason) => {
+                let extras = entries.at(slot).extras_or_new(&self.defaults);
                 if let Some(lookup) = lookup {
-                    entries.at(slot).extras_or_new(&self.defaults).replaces = lookup.made_by;
+                    extras.replaces = lookup.made_by;
+                }
+                if had_leader {
+                    extras.waits.mark_expired();
                 }
                 return Ok(MemoryBegin::Lead(self.install_successor(
                     local,
@@ -449,8 +454,14 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let mut shard = self.shards.lock(hash);
         let id = state.id();
         let slot = shard.entries.find(hash, |entry| entry.flight.is_offered_to(id))?;
-        let options =
-            shard.entries.at(slot).extras_or_new(&self.defaults).followers.0.remove(&id)?.options;
+        let entry = shard.entries.at(slot);
+        let had_leader = entry.flight.has_leader();
+        let extras = entry.extras_or_new(&self.defaults);
+        let QueuedFollower { options, log_at, .. } = extras.followers.0.remove(&id)?;
+        if had_leader {
+            extras.waits.mark_expired();
+        }
+        self.record_promotion(&mut extras.waits, log_at);
         let accept = FlightEvent::Accept { until: clock::after(options.lease) };
         let reply = self.apply(&local, &mut shard.entries, slot, accept, None, &mut deferred);
         let ToCaller::Lead(reason) = reply else { unreachable!("the lead is on offer") };

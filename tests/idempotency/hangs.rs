@@ -152,6 +152,27 @@ fn max_lead_or_a_lease_without_heartbeat_lets_a_later_caller_replace_hung_work()
 }
 
 #[test]
+fn work_that_always_outlasts_its_lease_is_logged() {
+    let log = LongWaits::capture();
+    let [one] = processes(|table| short_lease(logging(table)));
+    let begin = || Task::new(one.request("k").begin_async());
+    let mut replaced = vec![block_on(one.request("k").begin_async())];
+    // Two callers wait at any time, so that the key's group never ends.
+    let mut callers = [begin(), begin()];
+    wait_until("the warning", || {
+        for caller in &mut callers {
+            while let Some(lead) = caller.step() {
+                replaced.push(lead);
+                *caller = begin();
+            }
+        }
+        log.contains("their leases expired")
+            || log.contains("(attempt 1)")
+            || log.contains("(attempt 2)")
+    });
+}
+
+#[test]
 fn at_most_once_names_no_limit_and_never_repeats_hung_work() {
     let log = LongWaits::capture();
     let for_request: Way =

@@ -7,7 +7,7 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use onceflight::{Begin, Builder, ErrorKind, TryBegin};
+use onceflight::{Begin, Builder, ErrorKind, Lead, TryBegin};
 use parking_lot::Mutex;
 use pollster::block_on;
 use test_support::polled::{Task, unused, work};
@@ -241,4 +241,60 @@ fn each_lead_has_its_own_count() {
         let was_brief = is_brief(|| times_out(&table, way));
         assert!(lines_after_scan(&table, "successor").is_empty() || !was_brief);
     });
+}
+
+/// Leads the key `k` under a short lease, as soon as the previous lease has expired.
+fn take_over(table: &Table) -> Lead<'_, String, u64> {
+    table.request("k").lease(SHORT).begin().lead()
+}
+
+#[test]
+fn work_that_always_outlasts_its_lease_is_logged_once() {
+    let table = builder().build();
+    on_thread("outlasted", || {
+        let mut replaced = Vec::new();
+        let line = only_line(&table, "outlasted", || replaced.push(take_over(&table)));
+        // On a slow machine, one of the first two leads may be logged by itself.
+        let is_early = line.contains("(attempt 1)") || line.contains("(attempt 2)");
+        assert!(line.contains("their leases expired") || is_early, "{line}");
+    });
+}
+
+#[test]
+fn expired_leases_add_up_although_no_follower_waits_when_they_expire() {
+    let table = builder().build();
+    on_thread("unattended", || {
+        let mut replaced = Vec::new();
+        only_line(&table, "unattended", || {
+            // The first caller takes over, and the second gives up long before that lease ends.
+            for _ in 0..2 {
+                replaced.push(table.request("k").lease(SHORT).timeout(PATIENCE).begin());
+            }
+            pass(2 * SHORT);
+        });
+    });
+}
+
+#[test]
+fn key_is_not_logged_after_one_expired_lease_or_after_a_cancel_between_two() {
+    for (name, is_lock) in [("recovered", false), ("unlocked", true)] {
+        let (table, (_, way)) = (builder().build(), WAYS[0]);
+        let mut lost = Vec::new();
+        let mut lose_leader = || {
+            let lead = table.request("k").lease(LONG).begin().lead();
+            times_out(&table, way);
+            lead.renew(SHORT).unwrap();
+            lost.push(lead);
+            pass(LOG_WAIT_AFTER);
+        };
+        lose_leader();
+        if is_lock {
+            table.begin("k").lead().cancel().unwrap();
+            lose_leader();
+        }
+        while_hung(&table, way, name, || {
+            let was_brief = is_brief(|| times_out(&table, way));
+            assert!(lines_after_scan(&table, name).is_empty() || !was_brief);
+        });
+    }
 }

@@ -1,7 +1,9 @@
 """Measures how long a lead has been followed, across all of its followers.
 
 The time belongs to the lead, because callers that give up early would otherwise never reach any threshold. It starts
-with the first follower, and starts again after each item of a stream.
+with the first follower, and starts again after each item of a stream. Consecutive leads of this process whose leases
+expire count as one from the second expiry on, because work that always outlasts its lease would otherwise never be
+logged.
 
 A lead of this process has its ``FollowedLead`` at the end of its ``Leader`` list, where the first follower appends it.
 A lead without followers therefore costs nothing. A lead of another process cannot be identified without a store call,
@@ -14,10 +16,17 @@ import threading
 from time import monotonic
 from typing import cast
 
-from ..outcome import Leader
+from ..outcome import Grant, Leader
 
 FOLLOWED = 6
 """The index of the ``FollowedLead`` in a ``Leader``."""
+
+REPEATED_EXPIRIES = 2
+"""The number of consecutive expired leases after which the waits for their leads add up."""
+EXPIRY_ADVICE = (
+    "Earlier leaders were replaced when their leases expired, so the work may need a longer lease, or a longer "
+    "max_lead with a heartbeat"
+)
 
 MAX_REMOTE_LEADS = 1000
 MIN_GAP = 1.0
@@ -26,7 +35,7 @@ MAX_GAP = 300.0
 
 
 class FollowedLead:
-    __slots__ = ("_logged", "advice", "followed_until", "last_item_at", "since")
+    __slots__ = ("_earlier_since", "_expiries", "_logged", "advice", "followed_until", "last_item_at", "since")
 
     def __init__(self) -> None:
         self.since: float | None = None
@@ -37,6 +46,10 @@ class FollowedLead:
         self._logged: dict[bool, object] = {}
         self.advice: str | None = None
         """Replaces the table's advice in the log message."""
+        self._expiries = 0
+        """The number of consecutive leads before this one whose leases have expired."""
+        self._earlier_since: float | None = None
+        """The earliest ``since`` of those leads."""
 
     def add_wait(self, start: float) -> float:
         """Counts a wait that began at ``start``, and returns the time since which the lead has been followed."""
@@ -46,7 +59,18 @@ class FollowedLead:
 
     def note_item(self) -> None:
         self.last_item_at = monotonic()
-        self.since = None
+        self.since = self._earlier_since = None
+        self._expiries = 0
+
+    def succeed(self, expired: FollowedLead) -> None:
+        """Continues the count of a lead whose lease has expired."""
+        self._logged = expired._logged
+        self._expiries = expired._expiries + 1
+        starts = [since for since in (expired._earlier_since, expired.since) if since is not None]
+        self._earlier_since = min(starts, default=None)
+        if self._expiries >= REPEATED_EXPIRIES:
+            self.since = self._earlier_since
+            self.advice = EXPIRY_ADVICE
 
     def claim_log(self, is_spawned_by_leader: bool) -> bool:
         """Returns True for exactly one caller. Followers that the work itself has started get a separate message."""
@@ -58,6 +82,15 @@ def followed_lead(leader: Leader) -> FollowedLead:
     if len(leader) == FOLLOWED:
         leader.append(FollowedLead())  # If two threads append, both use the first entry.
     return cast(FollowedLead, leader[FOLLOWED])
+
+
+def inherit_waits(grant: Grant, replaced: Leader) -> None:
+    """Handles a new leader that has found another leader of its key, which has not settled.
+
+    That leader's lease has expired, unless this is a first attempt, which follows a ``forget``.
+    """
+    if grant.leader is not None and len(replaced) > FOLLOWED and grant.attempt() > 1:
+        followed_lead(grant.leader).succeed(replaced[FOLLOWED])
 
 
 def note_item(leader: Leader | None) -> None:

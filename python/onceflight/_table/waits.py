@@ -41,6 +41,15 @@ _waits: Dict[Hashable, Wait] = {}  # The key is the task, or else the thread.
 _lock = threading.RLock()  # This lock guards ``_waits``. It is reentrant because a finalizer may wait too.
 
 
+def assumed_ttl_ms(request: _native.Request) -> int:
+    """Returns the TTL by which ``RemoteLeads`` tells the leads of other processes apart.
+
+    Only the leader learns the result of a TTL function. Waits then count as one unless ``LOG_AFTER`` passes between
+    them, which keeps a job quiet that runs less often than that.
+    """
+    return int(LOG_AFTER * 1000) if request.has_ttl_function else int(request.ttl_ms)
+
+
 class Follower:
     """One caller's wait for a lead, which counts towards the time for which that lead has been followed."""
 

@@ -81,7 +81,7 @@ impl LeadDriver {
     /// Carries out [`Action::ReleaseFollowers`].
     fn release_followers(&self, lead: &ActiveLead) {
         if lead.state.has_group {
-            self.groups.pass_on(lead.id, lead.as_seen(), LeadEnd::Other);
+            self.groups.pass_on(lead.id, lead.as_seen(), LeadEnd::Expired);
             self.apply(lead.id, Event::FollowersReleased);
         }
     }
