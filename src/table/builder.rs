@@ -204,6 +204,10 @@ impl<K, V, S> Builder<K, V, S> {
 
     /// Sets a predicate that decides whether a value is cached. A rejected value is still shared
     /// with the followers. The predicate runs on the leader's thread with no lock held.
+    ///
+    /// With [`stale_for`](Self::stale_for), `retain(Result::is_ok)` hides an outage: a rejected
+    /// error counts as a successful refresh, so nothing is logged and refreshes don't back off. Use
+    /// [`try_run`](DedupTable::try_run) for work that can fail.
     pub fn retain(mut self, keep: impl Fn(&V) -> bool + Send + Sync + 'static) -> Self {
         self.hooks.retain = Some(Arc::new(keep));
         self
