@@ -687,7 +687,7 @@ inline Fallible<void> check(std::int32_t code)
     return Fallible<void>();
 }
 
-/// Converts to milliseconds. The standard conversion would overflow silently.
+/// Converts to milliseconds, rounding up. The standard conversion would overflow silently.
 template <typename Time>
 constexpr milliseconds checked_ms(const Time &time)
 {
@@ -700,7 +700,7 @@ constexpr milliseconds checked_ms(const Time &time)
 #else
         return time < Time::zero() ? (milliseconds::min)() : forever;
 #endif
-    return time;
+    return std::chrono::ceil<milliseconds>(time);
 }
 
 inline const std::uint8_t *bytes(std::string_view view) noexcept
@@ -758,7 +758,8 @@ inline Fallible<std::uint64_t> non_negative_ms(milliseconds time)
 
 } // namespace detail
 
-/// A duration in milliseconds, converted from any `std::chrono` duration that is at least as coarse.
+/// A duration in milliseconds, converted from any integral `std::chrono` duration. A finer one,
+/// such as `deadline - now`, is rounded up, so that a short timeout does not become 0.
 ///
 /// The maximum of any type, such as `std::chrono::hours::max()`, means `forever`. If any other
 /// duration overflows, the conversion throws ONCEFLIGHT_E_INVALID, or yields `forever` if
@@ -766,8 +767,7 @@ inline Fallible<std::uint64_t> non_negative_ms(milliseconds time)
 class Duration : public milliseconds {
 public:
     constexpr Duration() noexcept : milliseconds(0) {}
-    template <typename Rep, typename Period,
-              typename = std::enable_if_t<std::is_convertible_v<std::chrono::duration<Rep, Period>, milliseconds>>>
+    template <typename Rep, typename Period, typename = std::enable_if_t<!std::chrono::treat_as_floating_point_v<Rep>>>
     constexpr Duration(const std::chrono::duration<Rep, Period> &time) : milliseconds(detail::checked_ms(time))
     {
     }

@@ -454,6 +454,23 @@ void max_duration_of_any_type_means_forever()
     CHECK(request.raw().timeout_ms == 0);
 }
 
+void finer_duration_is_rounded_up()
+{
+    using Clock = std::chrono::steady_clock;
+    const auto now = Clock::now();
+    CHECK(Duration(1ns) == 1ms && Duration(2000us) == 2ms && Duration(2001us) == 3ms);
+    CHECK(Duration(std::chrono::nanoseconds::max()) == forever);
+    static_assert(!std::is_convertible_v<std::chrono::duration<double>, Duration>);
+
+    Request request("key");
+    request.timeout = (now + 1500us) - now;
+    CHECK(request.raw().timeout_ms == 2);
+    request.timeout = (now - 1500us) - now; // The deadline has passed.
+    CHECK(request.raw().timeout_ms == 0);
+    request.timeout = Clock::time_point::max() - now;
+    CHECK(request.timeout > 24h * 365);
+}
+
 void unrepresentable_duration_is_rejected()
 {
     using std::chrono::hours, std::chrono::seconds;
@@ -734,6 +751,7 @@ int main()
     RUN(run_shares_any_object);
     RUN(run_accepts_any_callable_and_return_type);
     RUN(max_duration_of_any_type_means_forever);
+    RUN(finer_duration_is_rounded_up);
     RUN(unrepresentable_duration_is_rejected);
     RUN(run_result_can_be_a_function_argument);
     RUN(run_result_can_be_iterated);
