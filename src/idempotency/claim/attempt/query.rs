@@ -191,11 +191,11 @@ impl ClaimAttempt {
             return self.retry_locked(permit);
         }
         self.release_claim_later(permit.token, sent);
-        match is_locked {
-            true if is_closed => done(Err(ErrorKind::Closed.into())),
-            true => done(Err(ErrorKind::Timeout.into())),
-            false => self.on_store_error(permit, sent, error),
+        if !is_locked {
+            return self.on_store_error(permit, sent, error);
         }
+        let kind = if is_closed { ErrorKind::Closed } else { ErrorKind::Timeout };
+        done(Err(kind.into()))
     }
 
     /// Queues the release of a claim. The store may have granted the claim, but no caller holds the
