@@ -28,14 +28,15 @@
 ///         char page[64];
 ///         int len = render(page, sizeof page);
 ///         if (len < 0) {
-///             rc = onceflight_cancel(table, lead); // The next follower tries instead.
+///             rc = onceflight_fail_with(table, lead, 503, NULL, 0); // This is not cached.
 ///         } else {
 ///             printf("served %s\n", page);
 ///             rc = onceflight_complete(table, lead, 200, (const uint8_t *)page, (size_t)len);
 ///         }
 ///     } else if (rc == ONCEFLIGHT_SHARED || rc == ONCEFLIGHT_REPLAYED) {
-///         printf("served %.*s\n", (int)onceflight_response_len(response),
-///                (const char *)onceflight_response_data(response));
+///         if (onceflight_response_status(response) == 200)
+///             printf("served %.*s\n", (int)onceflight_response_len(response),
+///                    (const char *)onceflight_response_data(response));
 ///         onceflight_response_free(response);
 ///     }
 ///     if (rc < 0)
@@ -169,25 +170,28 @@ int32_t onceflight_begin(const onceflight_table *table, const uint8_t *key, size
 int32_t onceflight_complete(const onceflight_table *table, onceflight_lead lead, int32_t status,
                             const uint8_t *data, size_t len);
 
+/// Settles a lead whose work has failed, and gives the followers in this process a response that
+/// describes the failure. The bytes are copied, and the response is not cached.
+///
+/// An in-memory table then forgets the key, so a retry may have a different fingerprint. However,
+/// if the table has a store or `at_most_once`, if the key has a checkpoint, or if an earlier leader
+/// was lost, this function behaves like onceflight_abandon_with.
+int32_t onceflight_fail_with(const onceflight_table *table, onceflight_lead lead, int32_t status,
+                             const uint8_t *data, size_t len);
+
 /// Settles a lead whose work failed without any effect.
 ///
 /// The first follower becomes the leader, unless the table's `on_cancel` is ONCEFLIGHT_FAIL_ALL.
+///
+/// If your deadline has ended the work, call onceflight_abandon or onceflight_fail_with instead,
+/// because the first follower may have no time left either.
 int32_t onceflight_cancel(const onceflight_table *table, onceflight_lead lead);
-
-/// Like onceflight_cancel, but gives the followers in this process a response, such as an error
-/// page, instead of making them retry one after another.
-///
-/// The bytes are copied, and the response is not cached. A caller that waits in another process
-/// becomes the leader.
-///
-/// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled.
-int32_t onceflight_cancel_with(const onceflight_table *table, onceflight_lead lead, int32_t status,
-                               const uint8_t *data, size_t len);
 
 /// Settles a lead whose work failed, but may have taken effect.
 ///
-/// The first follower, or else the next caller, becomes the leader. With `at_most_once`, the key is
-/// blocked instead.
+/// The first follower, or else the next caller, becomes the leader. However, every second
+/// consecutive abandonment passes the lead to the newest follower, which has the most time left if
+/// all callers have the same timeout. With `at_most_once`, the key is blocked instead.
 ///
 /// @retval ONCEFLIGHT_E_STORE The lead has ended, and the library updates the store later.
 int32_t onceflight_abandon(const onceflight_table *table, onceflight_lead lead);
@@ -434,7 +438,7 @@ int32_t onceflight_options_set_evict_by_popularity(onceflight_options *options, 
 /// Chooses what happens when a leader cancels: ONCEFLIGHT_PROMOTE or ONCEFLIGHT_FAIL_ALL.
 int32_t onceflight_options_set_on_cancel(onceflight_options *options, uint64_t value);
 
-/// The first follower, or else the next caller, becomes the leader. This is the default for
+/// A follower, or else the next caller, becomes the leader. This is the default for
 /// `on_lease_expired`.
 #define ONCEFLIGHT_TAKE_OVER 0
 
@@ -659,6 +663,16 @@ int32_t onceflight_complete_unkept(const onceflight_table *table, onceflight_lea
 int32_t onceflight_complete_oversized(const onceflight_table *table, onceflight_lead lead,
                                       int32_t status);
 
+/// Like onceflight_cancel, but gives the followers in this process a response, such as an error
+/// page, instead of making them retry one after another.
+///
+/// The bytes are copied, and the response is not cached. A caller that waits in another process
+/// becomes the leader.
+///
+/// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled.
+int32_t onceflight_cancel_with(const onceflight_table *table, onceflight_lead lead, int32_t status,
+                               const uint8_t *data, size_t len);
+
 /// Like onceflight_abandon, but gives the followers in this process a response.
 ///
 /// The bytes are copied, and the response is not cached. The next caller, or one that waits in
@@ -668,15 +682,6 @@ int32_t onceflight_complete_oversized(const onceflight_table *table, onceflight_
 /// @retval ONCEFLIGHT_E_STORE The lead has ended, and the library updates the store later.
 int32_t onceflight_abandon_with(const onceflight_table *table, onceflight_lead lead, int32_t status,
                                 const uint8_t *data, size_t len);
-
-/// Settles a lead whose work has failed, and gives the followers in this process a response that
-/// describes the failure. The bytes are copied, and the response is not cached.
-///
-/// An in-memory table then forgets the key, so a retry may have a different fingerprint. However,
-/// if the table has a store or `at_most_once`, if the key has a checkpoint, or if an earlier leader
-/// was lost, this function behaves like onceflight_abandon_with.
-int32_t onceflight_fail_with(const onceflight_table *table, onceflight_lead lead, int32_t status,
-                             const uint8_t *data, size_t len);
 
 /// Settles a lead whose response must not be shared. The followers receive ONCEFLIGHT_BYPASS.
 int32_t onceflight_decline(const onceflight_table *table, onceflight_lead lead);
@@ -1328,8 +1333,8 @@ void onceflight_steps_free(onceflight_steps *steps);
 /// **SQLite** ("sqlite:") needs no path, because this call opens nothing. The first onceflight
 /// table that is opened on a file creates the schema. Run all statements in one transaction that
 /// starts with BEGIN IMMEDIATE. Your process may also open a onceflight table on the same file, but
-/// only if it uses the shared library on Linux. In any other configuration, your copy of SQLite and
-/// the library's copy would release each other's locks.
+/// only on Windows, or on 64-bit Linux with the shared library or the installed archive. In any
+/// other configuration, two copies of SQLite can corrupt the file.
 ///
 /// - "connection" turns off automatic WAL checkpoints on your connection, and leaves them to the
 ///   onceflight tables that have the file open. Run it after opening the connection if your SQLite

@@ -30,8 +30,8 @@ use super::key::text;
 /// **SQLite** ("sqlite:") needs no path, because this call opens nothing. The first onceflight
 /// table that is opened on a file creates the schema. Run all statements in one transaction that
 /// starts with BEGIN IMMEDIATE. Your process may also open a onceflight table on the same file, but
-/// only if it uses the shared library on Linux. In any other configuration, your copy of SQLite and
-/// the library's copy would release each other's locks.
+/// only on Windows, or on 64-bit Linux with the shared library or the installed archive. In any
+/// other configuration, two copies of SQLite can corrupt the file.
 ///
 /// - "connection" turns off automatic WAL checkpoints on your connection, and leaves them to the
 ///   onceflight tables that have the file open. Run it after opening the connection if your SQLite

@@ -28,14 +28,15 @@
 ///         char page[64];
 ///         int len = render(page, sizeof page);
 ///         if (len < 0) {
-///             rc = onceflight_cancel(table, lead); // The next follower tries instead.
+///             rc = onceflight_fail_with(table, lead, 503, NULL, 0); // This is not cached.
 ///         } else {
 ///             printf("served %s\n", page);
 ///             rc = onceflight_complete(table, lead, 200, (const uint8_t *)page, (size_t)len);
 ///         }
 ///     } else if (rc == ONCEFLIGHT_SHARED || rc == ONCEFLIGHT_REPLAYED) {
-///         printf("served %.*s\n", (int)onceflight_response_len(response),
-///                (const char *)onceflight_response_data(response));
+///         if (onceflight_response_status(response) == 200)
+///             printf("served %.*s\n", (int)onceflight_response_len(response),
+///                    (const char *)onceflight_response_data(response));
 ///         onceflight_response_free(response);
 ///     }
 ///     if (rc < 0)
@@ -125,8 +126,8 @@ extern "C" {
 /// @{
 
 %items onceflight_table onceflight_options onceflight_response onceflight_lead
-%items onceflight_table_new onceflight_begin onceflight_complete onceflight_cancel
-%items onceflight_cancel_with onceflight_abandon
+%items onceflight_table_new onceflight_begin onceflight_complete onceflight_fail_with
+%items onceflight_cancel onceflight_abandon
 %items onceflight_response_status onceflight_response_data onceflight_response_len
 %items onceflight_response_free onceflight_response_retain onceflight_table_free
 /// @}
@@ -188,7 +189,7 @@ struct onceflight_http_name;
 /// @{
 
 %items onceflight_complete_for onceflight_complete_counted onceflight_complete_unkept
-%items onceflight_complete_oversized onceflight_abandon_with onceflight_fail_with onceflight_decline
+%items onceflight_complete_oversized onceflight_cancel_with onceflight_abandon_with onceflight_decline
 /// @}
 
 // =================================================================================================
