@@ -1,11 +1,12 @@
 """Tests of how REST framework authenticates a request that has a key. django_cases.py runs them."""
 
 import uuid
+from contextlib import suppress
 from datetime import timedelta
 from functools import wraps
 from itertools import permutations, product
 from types import SimpleNamespace
-from unittest import mock
+from unittest import mock, skipUnless
 
 import django_views
 import pytest
@@ -13,6 +14,8 @@ from django import urls
 from django.conf import settings
 from django.contrib.auth.models import User
 from django.core.exceptions import PermissionDenied
+from django.db import DatabaseError, connection, transaction
+from django.db.backends.signals import connection_created
 from django.test import Client
 from django.utils import timezone
 from django.utils.decorators import method_decorator
@@ -20,6 +23,7 @@ from django.utils.deprecation import MiddlewareMixin
 from django.utils.functional import SimpleLazyObject
 from rest_framework.authentication import SessionAuthentication, TokenAuthentication
 from rest_framework.exceptions import AuthenticationFailed
+from rest_framework.negotiation import DefaultContentNegotiation
 from rest_framework.parsers import FileUploadParser
 from rest_framework.permissions import BasePermission, IsAuthenticated
 from rest_framework.response import Response
@@ -62,6 +66,25 @@ def selects_tenant(function):
         return function(*arguments, **names)
 
     return wrapper
+
+
+def selecting_tenant(owner, hook):
+    """Returns an override of a method or property that selects the tenant from the view or request that it gets."""
+    inherited = getattr(owner, hook)
+    function = inherited.fget if isinstance(inherited, property) else inherited
+
+    def override(self, *arguments, **names):
+        url_arguments = self.kwargs if owner is APIView else arguments[0].resolver_match.kwargs
+        tenant.name = url_arguments.get("shop")
+        return function(self, *arguments, **names)
+
+    return {hook: property(override) if isinstance(inherited, property) else override}
+
+
+def query(sql):
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchone()[0] if cursor.description else None
 
 
 def authenticator_of(authenticate):
@@ -227,6 +250,38 @@ class SingleAuthentication(Api):
         for hook in "setup", "dispatch", "initial":
             self.check_shop(lambda _: tenant.name, **{hook: selects_tenant(getattr(APIView, hook))})
 
+    def test_any_method_before_the_authentication_may_select_a_tenant(self):
+        hooks = (
+            "get_parser_context",
+            "get_parsers",
+            "get_authenticators",
+            "get_content_negotiator",
+            "default_response_headers",
+            "allowed_methods",
+            "get_format_suffix",
+            "perform_content_negotiation",
+            "get_renderers",
+            "determine_version",
+        )
+        for hook in hooks:
+            with self.subTest(hook):
+                self.check_shop(lambda _: tenant.name, **selecting_tenant(APIView, hook))
+
+    def test_a_policy_class_may_select_a_tenant(self):
+        policies = (
+            ("versioning_class", QueryParameterVersioning, "determine_version"),
+            ("content_negotiation_class", DefaultContentNegotiation, "select_renderer"),
+        )
+        for name, base, hook in policies:
+            policy = type("Custom", (base,), selecting_tenant(base, hook))
+            self.check_shop(lambda _: tenant.name, **{name: policy})
+
+    def test_a_view_may_add_to_the_parser_context(self):
+        def get_parser_context(view, request):
+            return {**APIView.get_parser_context(view, request), "shop": view.kwargs.get("shop")}
+
+        self.check_shop(lambda request: request.parser_context["shop"], get_parser_context=get_parser_context)
+
     def test_a_decorator_may_select_a_tenant(self):
         self.check_shop(lambda _: tenant.name, decorator=selects_tenant)
         self.check_shop(lambda _: tenant.name, dispatch=method_decorator(selects_tenant)(APIView.dispatch))
@@ -259,3 +314,154 @@ class SingleAuthentication(Api):
         overtaking = mock.patch.object(DjangoWork, "start", start_after_other_request)
         overtaking.start()
         self.assertEqual(self.post(path, key="k2").json(), "xxx")
+
+
+class AuthenticationInTransactions(Api):
+    """The test must not run in a transaction itself."""
+
+    on_postgres = skipUnless(connection.vendor == "postgresql", "the statements need Postgres")
+
+    def setUp(self):
+        super().setUp()
+        self.use_atomic_requests(True)
+
+    def use_atomic_requests(self, is_enabled):
+        patch = mock.patch.dict(connection.settings_dict, ATOMIC_REQUESTS=is_enabled)
+        patch.start()
+        self.addCleanup(patch.stop)
+
+    def order(self, step, style="plain"):
+        """Sends a request whose authenticator calls ``step``. Returns the response and the number of those calls."""
+        step = mock.Mock(side_effect=step)
+
+        def authenticate(request):
+            step()
+            return self.ada, None
+
+        response = self.post(self.serve(style, [authenticator_of(authenticate)]))
+        return response, step.call_count
+
+    def test_ordinary_authenticators_run_once(self):
+        def read_token():
+            User.objects.get(username="ada")
+
+        def insert_nonce():
+            User.objects.get_or_create(username=uuid.uuid4().hex)
+            transaction.on_commit(lambda: None)
+
+        @transaction.atomic
+        def advance_counter():
+            User.objects.select_for_update().get(username="ada").save()
+
+        def count_failure():
+            User.objects.update_or_create(username="failures")
+            raise AuthenticationFailed
+
+        steps = (read_token, 201), (insert_nonce, 201), (advance_counter, 201), (count_failure, 401)
+        for style, (step, status) in product(STYLES, steps):
+            with self.subTest(style, step=step.__name__):
+                response, calls = self.order(step, style)
+                self.assertEqual((response.status_code, calls), (status, 1))
+
+    @on_postgres
+    def test_the_setup_of_a_new_connection_causes_no_second_run(self):
+        def set_timeout(**_):
+            query("SET statement_timeout = '1h'")
+
+        connection_created.connect(set_timeout)
+        self.addCleanup(connection_created.disconnect, set_timeout)
+        connection.close()
+        response, calls = self.order(User.objects.count)
+        self.assertEqual((response.status_code, calls), (201, 1))
+
+    def test_an_authenticator_may_require_the_transaction(self):
+        response, _ = self.order(lambda: self.assertTrue(connection.in_atomic_block))
+        self.assertEqual(response.status_code, 201)
+
+    def test_a_callback_runs_after_the_view_has_committed(self):
+        orders_seen = []
+        self.order(lambda: transaction.on_commit(lambda: orders_seen.append(len(self.callers))))
+        self.assertEqual(orders_seen[-1], 1)
+
+    def test_a_callback_runs_once_if_the_view_has_no_transaction(self):
+        self.use_atomic_requests(False)
+        callback = mock.Mock()
+        self.order(lambda: transaction.on_commit(callback))
+        callback.assert_called_once()
+
+    def test_a_router_may_choose_the_database_by_the_transaction(self):
+        class Router:
+            def db_for_read(self, model, **hints):
+                return "default" if connection.in_atomic_block else "replica"
+
+        def reject_on_replica():
+            if User.objects.all().db == "replica":
+                raise AuthenticationFailed
+
+        with self.settings(DATABASE_ROUTERS=[Router()]):
+            response, _ = self.order(reject_on_replica)
+        self.assertEqual(response.status_code, 201)
+
+    @on_postgres
+    def test_the_view_holds_the_row_lock_of_its_authenticator(self):
+        def lock_user():
+            User.objects.select_for_update().get()
+
+        def lock_user_if_possible():
+            with suppress(DatabaseError):
+                lock_user()
+
+        def lock_user_in_sql():
+            query("SELECT id FROM auth_user FOR UPDATE")
+
+        locks = "SELECT count(*) FROM pg_locks WHERE relation = 'auth_user'::regclass AND mode = 'RowShareLock'"
+        self.handle = lambda _: query(locks)
+        for step in lock_user, lock_user_if_possible, lock_user_in_sql, transaction.atomic(lock_user):
+            with self.subTest(step.__name__):
+                response, _ = self.order(step)
+                self.assertEqual(response.json(), 1)
+
+    @on_postgres
+    def test_the_view_has_the_local_settings_of_its_authenticator(self):
+        query(
+            "CREATE OR REPLACE FUNCTION select_books() RETURNS text LANGUAGE sql"
+            " AS $$ SELECT set_config('app.tenant', 'books', true) $$"
+        )
+        statements = (
+            "SET LOCAL app.tenant = 'books'",
+            "SELECT set_config('app.tenant', 'books', true) FROM auth_user",
+            "SELECT select_books()",
+            "SELECT * FROM select_books()",
+        )
+        self.handle = lambda _: query("SELECT current_setting('app.tenant', true)")
+        # A view with `@once` has a transaction even without ATOMIC_REQUESTS.
+        for (style, is_atomic), statement in product([("plain", True), ("method", False)], statements):
+            with self.subTest(style, statement=statement):
+                self.use_atomic_requests(is_atomic)
+                response, _ = self.order(lambda: query(statement), style)
+                self.assertEqual(response.json(), "books")
+
+    @on_postgres
+    def test_the_view_holds_the_advisory_lock_of_its_authenticator(self):
+        self.handle = lambda _: query("SELECT count(*) FROM pg_locks WHERE objid = 7 AND pid = pg_backend_pid()")
+        response, _ = self.order(lambda: query("SELECT pg_advisory_xact_lock(7) FROM auth_user"))
+        self.assertEqual(response.json(), 1)
+
+    @on_postgres
+    def test_a_setting_is_repeated_only_on_a_new_connection(self):
+        def select_tenant():
+            query("SET app.tenant = 'books'")
+
+        def start_after_reconnect(work, **options):
+            connection.close()
+            start(work, **options)
+
+        start = DjangoWork.start
+        self.use_atomic_requests(False)
+        self.addCleanup(connection.close)
+        self.handle = lambda _: query("SELECT current_setting('app.tenant', true)")
+        response, calls = self.order(select_tenant)
+        self.assertEqual((response.json(), calls), ("books", 1))
+        with mock.patch.object(DjangoWork, "start", start_after_reconnect):
+            response, calls = self.order(select_tenant)
+        self.assertEqual((response.json(), calls), ("books", 2))

@@ -811,6 +811,10 @@ class SingleAuthentication(django_api.SingleAuthentication, TestCase):
     pass
 
 
+class AuthenticationInTransactions(django_api.AuthenticationInTransactions, TransactionTestCase):
+    pass
+
+
 class Settings(SimpleTestCase):
     def check_messages(self, **settings):
         with override_settings(**settings):

@@ -3,9 +3,9 @@
 The name of a record depends on the user, so the middleware has to authenticate first. An authenticator may have
 effects, such as spending a nonce or counting a wrong password, so the view should not run it again.
 
-The early run lacks the URL's arguments and the view's state. It must stay that way, because a user that only those
-reveal would get other record names than in earlier releases. Its result is therefore handed over only if they cannot
-have changed it. In every other case the view authenticates again, and that result counts.
+The early run lacks the URL's arguments, the view's state and the view's transaction. It must stay that way, because a
+user that only those reveal would get other record names than in earlier releases. Its result is therefore handed over
+only if they cannot have changed it. In every other case the view authenticates again, and that result counts.
 """
 
 from __future__ import annotations
@@ -15,14 +15,16 @@ from contextlib import contextmanager
 from functools import cache, wraps
 from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 
-from django.http import HttpRequest
+from django.core.exceptions import PermissionDenied
+from django.http import Http404, HttpRequest
 from django.urls import ResolverMatch
 from django.utils.functional import SimpleLazyObject, empty
 
 from .._common import clock
 from .._once import bodies
 from .._once.forms import UPLOAD
-from .preludes import has_prelude
+from .transaction_use import TransactionUse
+from .view_hooks import has_custom_hooks
 
 EARLY_AUTHENTICATION = "_onceflight_early_authentication"
 """The request attribute that holds the `EarlyAuthentication`, until the view takes it."""
@@ -49,7 +51,7 @@ def user_of_rest_framework(request: HttpRequest, view: Callable[..., Any]) -> An
         except Exception:  # The view may need its state to choose the authenticators.
             return None
         early.run(request, api_request)
-    if not early.needs_view and not has_prelude(view, view_class):
+    if not early.needs_view and not has_custom_hooks(view, api_view):
         _patch_perform_authentication()
         setattr(request, EARLY_AUTHENTICATION, early)
     return early.user
@@ -60,7 +62,7 @@ class EarlyAuthentication:
 
     user: Any = None
     needs_view = False
-    """Whether an authenticator or a parser has asked for something that only the running view has."""
+    """Whether an authenticator or a parser may need something that only the running view has."""
 
     def __init__(self, view_class: type, match: Optional[ResolverMatch]) -> None:
         self.started_at = clock.now()
@@ -68,15 +70,21 @@ class EarlyAuthentication:
         has_arguments = match is None or bool(match.args or match.kwargs)
         self._missing_context = ("view", "args", "kwargs") if has_arguments else ("view",)
         self._error: Optional[Exception] = None
+        self._transaction_use = TransactionUse()
 
     def run(self, request: HttpRequest, api_request: Any) -> None:
+        from rest_framework.exceptions import APIException
+
         self._configuration = _configuration(api_request)
         self._watch(api_request)
         initial = dict(vars(api_request))
-        try:
-            self.user = api_request.user
-        except Exception as error:  # The view reports a rejection in its own way.
-            self._error = error
+        with self._transaction_use.observing():
+            try:
+                self.user = api_request.user
+            except (APIException, PermissionDenied, Http404) as rejection:  # The view reports it in its own way.
+                self._error = rejection
+            except Exception:
+                self.needs_view = True
         # The changes include the parsed body, and any attribute that an authenticator has set for the view.
         self._changes = {
             name: value
@@ -86,8 +94,10 @@ class EarlyAuthentication:
         self._caller = _caller_attributes(request)
 
     def hand_over(self, api_view: Any, api_request: Any) -> None:
-        """Gives the result to the view's request or raises the rejection, unless the view has other authenticators."""
+        """Gives the result to the view's request or raises the rejection, unless the view must authenticate again."""
         if type(api_view) is not self._view_class or _configuration(api_request) != self._configuration:
+            return
+        if self._transaction_use.needs_second_run():
             return
         vars(api_request).update(self._changes)
         for name, value in self._caller.items():

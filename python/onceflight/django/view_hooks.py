@@ -1,11 +1,12 @@
-"""Detects a *prelude*, which is application code that runs after the middleware and before a view authenticates.
+"""Detects application code that runs after the middleware and before a view authenticates.
 
-A prelude can change who is authenticated without leaving a trace on the request. For example, a ``dispatch`` that
+Such a hook can change who is authenticated without leaving a trace on the request. For example, a ``dispatch`` that
 selects a tenant's database makes the tokens of all other tenants invalid.
 """
 
 from __future__ import annotations
 
+from inspect import getattr_static
 from typing import Any, Callable, Iterator, List
 
 from django.conf import settings
@@ -13,14 +14,32 @@ from django.utils.module_loading import import_string
 
 from .apps import MIDDLEWARE
 
-HOOKS = ("setup", "dispatch", "initialize_request", "initial", "perform_authentication")
-"""The methods that lead to the authentication of a REST framework view."""
+HOOKS = (
+    "setup",
+    "dispatch",
+    "initialize_request",
+    "get_parser_context",
+    "get_parsers",
+    "get_authenticators",
+    "get_content_negotiator",
+    "default_response_headers",
+    "allowed_methods",
+    "initial",
+    "get_format_suffix",
+    "perform_content_negotiation",
+    "get_renderers",
+    "select_renderer",
+    "determine_version",
+    "perform_authentication",
+)
+"""The methods that REST framework calls up to the authentication, on a view and on its POLICY_CLASSES."""
+POLICY_CLASSES = ("content_negotiation_class", "versioning_class")
 FRAMEWORKS = ("django", "rest_framework", "onceflight")
 
 
-def has_prelude(view: Callable[..., Any], view_class: type) -> bool:
+def has_custom_hooks(view: Callable[..., Any], api_view: Any) -> bool:
     """Returns whether the view has a decorator, an overridden hook or a later middleware from outside FRAMEWORKS."""
-    pending: List[Any] = [view, *_overridden_hooks(view_class), *_later_view_hooks()]
+    pending: List[Any] = [view, *_overridden_hooks(api_view), *_later_view_hooks()]
     visited = set()
     while pending:
         function = pending.pop()
@@ -34,11 +53,15 @@ def has_prelude(view: Callable[..., Any], view_class: type) -> bool:
     return False
 
 
-def _overridden_hooks(view_class: type) -> Iterator[Any]:
+def _overridden_hooks(api_view: Any) -> Iterator[Any]:
     """Omits the frameworks' own classes, because error trackers and tracers patch those for all views."""
-    for base in view_class.__mro__:
-        if not _is_framework(base.__module__):
-            yield from (hook for name, hook in vars(base).items() if name in HOOKS)
+    classes = [type(api_view), *(getattr_static(api_view, name, None) for name in POLICY_CLASSES)]
+    bases = [base for owner in classes for base in getattr(owner, "__mro__", ())]
+    # The instance has the arguments of `as_view`, which may replace a method too.
+    for owner in api_view, *(base for base in bases if not _is_framework(base.__module__)):
+        for name, hook in vars(owner).items():
+            if name in HOOKS and (callable(hook) or hasattr(hook, "__get__")):
+                yield hook
 
 
 def _later_view_hooks() -> Iterator[Any]:

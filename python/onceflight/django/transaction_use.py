@@ -1,0 +1,159 @@
+"""Detects authenticators that depend on the view's transaction, which begins only after their early run.
+
+The early run can't get a transaction of its own. An authenticator that fails without one would then find its user, and
+the request would get another record name than in earlier releases.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any, Callable, Iterator, List, Optional
+
+from django.conf import settings
+from django.contrib.auth import get_user_model
+from django.db import connections, router
+
+from .conf import database
+
+_FLAGS = re.IGNORECASE | re.DOTALL
+_TABLE_READ = re.compile(r'[\s(]*SELECT\b.*\bFROM\s+(?![\w."]+\s*\()', _FLAGS)
+_WRITE = re.compile(r"\s*(INSERT|UPDATE|DELETE)\b", _FLAGS)
+_TRANSACTION_CONTROL = re.compile(r"\s*(BEGIN|SAVEPOINT|RELEASE|ROLLBACK)\b", _FLAGS)
+_STATEFUL_FUNCTION = re.compile(r"\b(set_config|pg_\w*advisory\w*|get_lock)\s*\(", _FLAGS)
+_ROW_LOCK = re.compile(r"\bFOR\s+(NO\s+KEY\s+|KEY\s+)?(UPDATE|SHARE)\b|\bLOCK\s+IN\s+SHARE\s+MODE\b", _FLAGS)
+
+
+class TransactionUse:
+    """What the early run has done on the databases where the view may have a transaction."""
+
+    def __init__(self) -> None:
+        self._observers: List[_ConnectionObserver] = []
+        self._user_database: Optional[str] = None
+
+    @contextmanager
+    def observing(self) -> Iterator[None]:
+        with ExitStack() as stack:
+            for alias, database_settings in connections.settings.items():
+                may_get_transaction = database_settings["ATOMIC_REQUESTS"] or alias == database()
+                if may_get_transaction and not connections[alias].in_atomic_block:
+                    observer = _ConnectionObserver(connections[alias])
+                    stack.enter_context(observer.installed())
+                    self._observers.append(observer)
+            yield
+        self._user_database = _user_database()
+
+    def needs_second_run(self) -> bool:
+        """Returns whether the authenticators have to run again. Call it where the view authenticates."""
+        if any(observer.needs_second_run() for observer in self._observers):
+            return True
+        # A router may read from a replica, which lacks the newest tokens, unless a transaction is open.
+        alias = _user_database()
+        return alias is not None and alias != self._user_database and connections[alias].in_atomic_block
+
+
+class _ConnectionObserver:
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+        self._connect = connection.connect
+        self._on_commit = connection.on_commit
+        self._driver_connection = None
+        self._is_connecting = False
+        self._has_written = False
+        self._has_lock_or_callback = False
+        self._lacked_transaction = False
+        # This is true after any statement other than a plain read or write, such as SET or a call of a function.
+        self._may_have_set_state = False
+
+    @contextmanager
+    def installed(self) -> Iterator[None]:
+        connection = self._connection
+        features = _ObservedFeatures(connection.features, self._note_select_for_update)
+        with ExitStack() as stack:
+            stack.enter_context(_replaced(connection, "features", features))
+            stack.enter_context(_replaced(connection, "connect", self._connect_unobserved))
+            stack.enter_context(_replaced(connection, "on_commit", self._note_callback))
+            # Django's `execute_wrapper` removes the last wrapper, which a `connection_created` receiver may have added.
+            connection.execute_wrappers.append(self._note_statement)
+            stack.callback(connection.execute_wrappers.remove, self._note_statement)
+            yield
+        self._driver_connection = connection.connection
+
+    def needs_second_run(self) -> bool:
+        current = connections[self._connection.alias]
+        if not current.in_atomic_block:
+            return self._may_have_set_state and current.connection is not self._driver_connection
+        # If the authenticator has written, its row locks and callbacks are taken to belong to those writes, which have
+        # committed. A second run would reject the nonce that the first one has stored.
+        prepares_view = self._has_lock_or_callback and not self._has_written
+        return prepares_view or self._may_have_set_state or self._lacked_transaction
+
+    def _connect_unobserved(self) -> None:
+        """Ignores the statements that initialize every new connection."""
+        self._is_connecting = True
+        try:
+            self._connect()
+        finally:
+            self._is_connecting = False
+
+    def _note_callback(self, *arguments: Any, **names: Any) -> None:
+        self._has_lock_or_callback = True
+        self._on_commit(*arguments, **names)
+
+    def _note_select_for_update(self) -> None:
+        if not self._connection.in_atomic_block:
+            self._lacked_transaction = True
+
+    def _note_statement(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
+        if not self._is_connecting:
+            self._classify(sql if isinstance(sql, str) else "")  # Drivers also accept their own query types.
+        return execute(sql, params, many, context)
+
+    def _classify(self, sql: str) -> None:
+        if _STATEFUL_FUNCTION.search(sql):
+            self._may_have_set_state = True
+        elif _WRITE.match(sql):
+            self._has_written = True
+        elif _ROW_LOCK.search(sql):
+            self._has_lock_or_callback = True
+            self._note_select_for_update()
+        elif not _TABLE_READ.match(sql) and not _TRANSACTION_CONTROL.match(sql):
+            self._may_have_set_state = True
+
+
+class _ObservedFeatures:
+    """Reports each ``select_for_update``. Outside a transaction, Django rejects one before it sends a statement, and
+    the authenticator may catch that error.
+    """
+
+    def __init__(self, features: Any, on_select_for_update: Callable[[], None]) -> None:
+        self._features = features
+        self._on_select_for_update = on_select_for_update
+
+    def __getattr__(self, name: str) -> Any:
+        value = getattr(self._features, name)
+        if name == "has_select_for_update" and value:
+            self._on_select_for_update()
+        return value
+
+
+@contextmanager
+def _replaced(target: object, name: str, value: object) -> Iterator[None]:
+    attributes = vars(target)
+    previous = attributes.get(name)
+    attributes[name] = value
+    try:
+        yield
+    finally:
+        if previous is None:
+            del attributes[name]
+        else:
+            attributes[name] = previous
+
+
+def _user_database() -> Optional[str]:
+    """Returns the alias from which the routers read users, or None if there is no answer."""
+    if settings.DATABASE_ROUTERS:
+        with suppress(Exception):  # The site may have no user model, or its router may need a tenant.
+            return str(router.db_for_read(get_user_model()))
+    return None
