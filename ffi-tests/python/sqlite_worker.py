@@ -1,4 +1,4 @@
-"""A worker for test_sqlite_wal.py that updates one row repeatedly: sqlite_worker.py FILE FRAMEWORK STYLE
+"""A worker for test_sqlite_wal.py that updates one row repeatedly: sqlite_worker.py FILE FRAMEWORK STYLE INTERVAL
 
 It prints a line when it is ready, starts when it has read a line, and finally prints its number of checkpoints.
 """
@@ -57,6 +57,18 @@ def in_sqlalchemy(file, statements, **options):
         work_on(connection, statements)
 
 
+def in_sqlalchemy_without_pool(file, statements):
+    from sqlalchemy import NullPool, create_engine
+
+    engine = create_engine(f"sqlite:///{file}", poolclass=NullPool)
+    use_for_once(engine)
+    wait_for_start()
+    for _ in range(JOBS):
+        with engine.begin() as connection:
+            for statement in statements:
+                connection.exec_driver_sql(statement).close()
+
+
 async def in_aiosqlite(file, statements):
     from sqlalchemy.ext.asyncio import create_async_engine
 
@@ -82,11 +94,11 @@ def work_on(connection, statements):
         connection.commit()
 
 
-def main(file, framework, style):
+def main(file, framework, style, interval):
     from onceflight._once import sqlite_wal
 
     sqlite_wal.HAS_WAL_RESET_BUG = True
-    sqlite_wal.INLINE_CHECK_INTERVAL = 0
+    sqlite_wal.INLINE_CHECK_INTERVAL = float(interval)
     sqlite_wal.INLINE_MAX_WAL_LEN = MAX_WAL_LEN
     sqlite_wal.MAX_WAL_LEN = float("inf")  # No background checkpoint starts when the worker returns its connection.
     sqlite_wal.checkpoint = mock.Mock(wraps=sqlite_wal.checkpoint)
@@ -94,6 +106,7 @@ def main(file, framework, style):
         "django": in_django,
         "sqlalchemy": in_sqlalchemy,
         "sqlalchemy without autocommit": lambda *arguments: in_sqlalchemy(*arguments, autocommit=False),
+        "sqlalchemy without pool": in_sqlalchemy_without_pool,
         "aiosqlite": lambda *arguments: asyncio.run(in_aiosqlite(*arguments)),
     }
     frameworks[framework](file, STATEMENTS[style])

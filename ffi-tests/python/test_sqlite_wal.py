@@ -92,11 +92,11 @@ class Workers(Sqlite, unittest.TestCase):
         self.connection.execute("PRAGMA journal_mode = WAL")
         self.connection.execute("CREATE TABLE progress AS SELECT 0 AS jobs, x'' AS state")
 
-    def work(self, framework, *styles):
+    def work(self, framework, *styles, interval=0):
         """Runs one process for each style at the same time, and returns the number of checkpoints of each."""
         program = str(ROOT / "ffi-tests/python/sqlite_worker.py")
         workers = [
-            python(program, self.path, framework, style, program=sys.executable, stdin=subprocess.PIPE)
+            python(program, self.path, framework, style, str(interval), program=sys.executable, stdin=subprocess.PIPE)
             for style in styles
         ]
         for worker in workers:
@@ -139,6 +139,12 @@ class Workers(Sqlite, unittest.TestCase):
     @unittest.skipIf(sys.version_info < (3, 12), "sqlite3 has no option autocommit")
     def test_driver_that_is_always_in_a_transaction_bounds_the_wal(self):
         self.assert_wal_is_bounded("sqlalchemy without autocommit", "implicit")
+
+    def test_the_interval_outlasts_a_connection(self):
+        self.connection.execute("PRAGMA wal_autocheckpoint = 0")
+        self.connection.execute("UPDATE progress SET state = zeroblob(?)", [sqlite_worker.MAX_WAL_LEN])
+        for framework in "django", "sqlalchemy without pool":
+            self.assertEqual(self.work(framework, "autocommit", interval="inf"), [1], framework)
 
     def test_no_job_of_concurrent_django_workers_fails(self):
         self.assert_no_job_fails("django")

@@ -14,6 +14,7 @@ import re
 import sqlite3
 import time
 from contextlib import closing, suppress
+from functools import lru_cache
 from threading import Thread
 from typing import Any
 
@@ -23,6 +24,7 @@ HAS_WAL_RESET_BUG = sqlite3.sqlite_version_info < (3, 51, 3)
 CHECK_INTERVAL = 5.0  # seconds
 MAX_WAL_LEN = 4 << 20  # bytes
 LOCK_TIMEOUT = 1.0  # seconds
+MAX_FILES = 1024
 
 # These limits apply to a checkpoint that delays the application's next statement.
 INLINE_CHECK_INTERVAL = 1.0  # seconds
@@ -45,8 +47,7 @@ class Checkpointer:
         if not HAS_WAL_RESET_BUG:
             return False
         cursor.execute(sql("sqlite:", "connection"))
-        cursor.execute("PRAGMA database_list")
-        self._file = cursor.fetchone()[2]
+        self._file = file_of(cursor)
         return bool(self._file)
 
     def checkpoint_if_large(self) -> None:
@@ -76,6 +77,18 @@ class Checkpointer:
             return os.stat(f"{self._file}-wal").st_size
         except OSError:  # There is no WAL file.
             return 0
+
+
+@lru_cache(maxsize=MAX_FILES)
+def checkpointer_of(file: str) -> Checkpointer:
+    """Returns the `Checkpointer` that all connections to a file share, so that its intervals outlast each of them."""
+    return Checkpointer()
+
+
+def file_of(cursor: Any) -> str:
+    """Returns the path of the cursor's database, which is empty if the database is in memory."""
+    cursor.execute("PRAGMA database_list")
+    return str(cursor.fetchone()[2])
 
 
 def begins_write(driver: Any, statement: str) -> bool:

@@ -125,8 +125,9 @@ def _manage_checkpoints(engine: Engine) -> None:
 def _disable_autocheckpoint(connection: Any, record: ConnectionPoolEntry, _: object) -> None:
     if CHECKPOINTER not in record.info:  # This also covers connections that predate the listener.
         with closing(connection.cursor()) as cursor:
-            record.info[CHECKPOINTER] = checkpointer = sqlite_wal.Checkpointer()
+            checkpointer = sqlite_wal.checkpointer_of(sqlite_wal.file_of(cursor))
             checkpointer.disable_autocheckpoint(cursor)
+            record.info[CHECKPOINTER] = checkpointer
 
 
 def _checkpoint_if_large(connection: Any, record: ConnectionPoolEntry) -> None:
