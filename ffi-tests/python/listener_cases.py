@@ -22,6 +22,7 @@ from sqlalchemy.pool import NullPool
 
 import onceflight.fastapi
 import onceflight.flask
+from onceflight._once.sqlalchemy.deferred_commits import DeferredCommits
 from onceflight._once.sqlalchemy.listeners import Listeners
 from onceflight._once.work import LeaseLost, Work
 
@@ -36,6 +37,11 @@ def place_order(session, what="tea"):
     session.info.setdefault("jobs", []).append(order)
     session.flush()
     return order
+
+
+def commit_order(session):
+    place_order(session)
+    session.commit()
 
 
 class Rules:
@@ -81,13 +87,9 @@ class Rules:
         return [self.post().status_code for _ in range(requests)]
 
     def test_a_job_is_sent_once_when_its_order_is_visible(self):
-        def view(session):
-            place_order(session)
-            session.commit()
-
         self.send_jobs_after_commit()
         with mock.patch("onceflight._once.naming.log.warning") as warning:
-            self.assertEqual((self.statuses(view, requests=2), self.sent), ([200, 200], [("tea", ["tea"])]))
+            self.assertEqual((self.statuses(commit_order, requests=2), self.sent), ([200, 200], [("tea", ["tea"])]))
         self.assertNotIn("after_commit", str(warning.mock_calls))
 
     def test_no_job_is_sent_for_an_order_that_is_rolled_back(self):
@@ -104,13 +106,45 @@ class Rules:
         self.assertEqual((events.count("after_rollback"), events.count("after_commit")), (1, 0))
 
     def test_no_job_is_sent_if_the_real_commit_fails(self):
-        def view(session):
-            place_order(session)
-            session.commit()
-
         self.send_jobs_after_commit()
         with mock.patch.object(Work, "mark", side_effect=LeaseLost):
-            self.assertEqual((self.statuses(view), self.orders(), self.sent), ([503], [], []))
+            self.assertEqual((self.statuses(commit_order), self.orders(), self.sent), ([503], [], []))
+
+    def test_a_savepoint_after_a_commit_does_not_send_its_job(self):
+        def view(session):
+            commit_order(session)
+            with session.begin_nested():
+                session.add(Order(what="a gift"))
+            if failures:
+                raise failures.pop()
+            session.commit()
+
+        failures = [ValueError()]
+        self.send_jobs_after_commit()
+        self.assertEqual((self.statuses(view, requests=2), self.sent), ([500, 200], [("tea", ["tea", "a gift"])]))
+
+    def test_a_listener_that_fails_at_a_savepoint_leaves_the_key_free(self):
+        def view(session):
+            commit_order(session)
+            if failures:
+                event.listen(session, "after_commit", failures.pop())
+            with session.begin_nested():
+                session.add(Order(what="a gift"))
+
+        failures = [lambda session: 1 / 0]
+        self.assertEqual((self.statuses(view, requests=2), self.orders()), ([500, 200], ["tea"]))
+
+    def test_after_begin_receives_a_transaction_after_each_commit(self):
+        def view(session):
+            commit_order(session)
+            self.sent.clear()
+            session.get(Order, 1)
+            begun.extend(self.sent)
+
+        begun = []
+        self.listen("after_begin", lambda session, transaction, connection: self.sent.append(transaction.nested))
+        self.statuses(view)
+        self.assertEqual(begun, [False])
 
     def test_only_the_savepoints_of_the_view_are_visible(self):
         def view(session):
@@ -165,14 +199,10 @@ class Rules:
         self.assertEqual((self.sent, self.orders()), ([("north", 1, "tea")], ["tea"]))
 
     def test_a_failing_listener_is_logged(self):
-        def view(session):
-            place_order(session)
-            session.commit()
-
         self.listen("after_commit", lambda session: 1 / 0)
         self.send_jobs_after_commit()
         with self.assertLogs(LOG, "ERROR") as logs:
-            self.assertEqual((self.statuses(view, requests=2), self.sent), ([200, 200], [("tea", ["tea"])]))
+            self.assertEqual((self.statuses(commit_order, requests=2), self.sent), ([200, 200], [("tea", ["tea"])]))
         self.assertEqual([record.exc_info[0] for record in logs.records], [ZeroDivisionError])
 
     def test_a_listener_runs_only_if_it_was_registered_at_a_commit(self):
@@ -250,12 +280,8 @@ class Rules:
                 session.add_all([Order(what=f"sent {order.what}") for order in jobs])
                 session.commit()
 
-        def view(session):
-            place_order(session)
-            session.commit()
-
         self.listen("after_transaction_end", record_jobs)
-        self.assertEqual((self.statuses(view, requests=2), self.orders()), ([200, 200], ["tea", "sent tea"]))
+        self.assertEqual((self.statuses(commit_order, requests=2), self.orders()), ([200, 200], ["tea", "sent tea"]))
 
 
 class FlaskCase(fastapi_app.Case):
@@ -306,6 +332,35 @@ class Flask(Rules, FlaskCase):
         self.assertEqual((self.sent, teardowns), ([("/", "north", True)], [None]))
         self.assertEqual(self.db.session.registry.registry, {})
 
+    def test_jobs_in_g_survive_teardown_but_a_closed_resource_does_not(self):
+        def view(session):
+            flask.g.removed = ["receipt"]
+            flask.g.cleared = ["invoice"]
+            flask.g.connection = object()
+            commit_order(session)
+
+        @self.app.teardown_request
+        def clean_up(error):
+            del flask.g.removed
+            flask.g.cleared.clear()
+            del flask.g.connection
+
+        self.listen("after_commit", lambda session: self.sent.append(dict(vars(flask.g))))
+        self.statuses(view)
+        self.assertEqual(self.sent, [{"removed": ["receipt"], "cleared": ["invoice"]}])
+
+    def test_a_failed_rollback_still_ends_the_transaction(self):
+        def view(session):
+            self.session = session  # Otherwise garbage collection could end the transaction.
+            commit_order(session)
+            raise ValueError
+
+        self.serve(view)
+        with mock.patch.object(DeferredCommits, "_roll_back", side_effect=RuntimeError):
+            with mock.patch.object(DeferredCommits, "close"):
+                self.assertEqual(self.post().status_code, 500)
+        self.assertEqual((self.session.in_transaction(), self.orders()), (False, []))
+
     def test_a_variable_that_a_listener_resets_stays_reset(self):
         def view(session):
             TENANT.set("north")
@@ -333,7 +388,7 @@ class FlaskInAutocommit(FlaskCase):
     def test_leaving_autocommit_is_not_reported_as_a_commit(self):
         commits = []
         event.listen(self.sessions, "after_commit", lambda session: commits.append(self.orders()))
-        self.serve(lambda session: place_order(session) and session.commit())
+        self.serve(commit_order)
         self.assertEqual((self.post().status_code, commits), (200, [["tea"]]))
 
 
@@ -347,7 +402,7 @@ class FlaskWithModificationTracking(FlaskCase):
         def report(app, changes):
             reported.extend((order.what, operation, self.orders()) for order, operation in changes)
 
-        self.serve(lambda session: place_order(session) and session.commit())
+        self.serve(commit_order)
         with models_committed.connected_to(report, self.app):
             self.post()
         self.assertEqual(reported, [("tea", "insert", ["tea"])])
@@ -370,10 +425,14 @@ class AtomicFlask(FlaskCase):
             __bind_key__ = "archive"
             id = self.db.Column(self.db.Integer, primary_key=True)
 
+        def view(session):
+            session.add(Note())
+            session.commit()
+
         with self.app.app_context():
             self.db.create_all("archive")
             self.addCleanup(self.db.engines["archive"].dispose)
-        self.serve(lambda session: session.add(Note()) or session.commit())
+        self.serve(view)
         self.assertEqual(self.post().status_code, 200)
         with self.app.app_context():
             self.assertEqual(self.db.session.query(Note).count(), 1)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextlib import contextmanager, nullcontext
 from typing import Any, Callable, Iterable, Iterator, List, Optional, Tuple
 
-from flask import Flask, has_app_context
+from flask import Flask, g, has_app_context
 from sqlalchemy.orm import Session, scoped_session
 from werkzeug.exceptions import InternalServerError
 
@@ -28,6 +28,7 @@ from ..._wsgi_response import (
     tell,
 )
 from ..forms import HAS_KEY, adjust_headers
+from ..sqlalchemy.commit_snapshot import Namespace
 from ..sqlalchemy.work import SessionWork
 
 WORK = "onceflight.work"  # This environ entry exists while a view runs.
@@ -119,6 +120,9 @@ class FlaskWork(SessionWork):
             yield
         finally:
             scoped.registry.clear()
+
+    def request_namespace(self) -> Namespace:
+        return vars(g)
 
     def attach(self, flask: Flask, environ: Environ, closer: Closer) -> None:
         """Provides what ``settle`` needs, once Flask has returned its response."""

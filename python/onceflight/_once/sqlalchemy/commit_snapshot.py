@@ -20,6 +20,9 @@ from sqlalchemy.orm import InstanceState, Session
 LOOP_CHECK_INTERVAL = 1.0
 """The number of seconds between checks that the event loop which has to run a listener still exists."""
 _MISSING = object()
+_QUEUE_TYPES = (list, set, dict, deque)
+
+Namespace = Dict[str, Any]
 
 
 class _Queue(NamedTuple):
@@ -29,22 +32,29 @@ class _Queue(NamedTuple):
     name: Any
     content: Any
 
+    @property
+    def is_emptied(self) -> bool:
+        current = self.container.get(self.name)
+        return current is None or isinstance(current, _QUEUE_TYPES) and not current
+
 
 class CommitSnapshot:
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, namespace: Namespace) -> None:
         self._session = session
+        self._namespace = namespace
         self._context: Optional[Context] = None
         self._loop: Optional[asyncio.AbstractEventLoop] = None
         self._attributes: WeakKeyDictionary[InstanceState[Any], Dict[str, Any]] = WeakKeyDictionary()
         self._objects: List[object] = []  # The identity map is weak, so this list keeps its objects alive.
         self._queues: List[_Queue] = []
+        self._keeps_queues = False
 
     def save_context(self) -> None:
         self._context = copy_context()
         self._loop = _running_loop()
 
     def save_session(self) -> None:
-        """Saves the loaded attributes, and the collections in ``session.info`` and in the session's own attributes."""
+        """Saves the loaded attributes, and the collections in ``session.info``, in the session and in the namespace."""
         session = self._session
         self._objects.clear()  # Otherwise a view that commits in a loop would accumulate all its objects.
         self._objects.extend(session.identity_map.values())
@@ -54,10 +64,11 @@ class CommitSnapshot:
             self._attributes.setdefault(state, {}).update(loaded)
         self._queues = [
             _Queue(container, name, value.copy())
-            for container in (session.info, vars(session))
+            for container in (session.info, vars(session), self._namespace)
             for name, value in container.items()
-            if isinstance(value, (list, set, dict, deque)) and value and value is not session.info
+            if isinstance(value, _QUEUE_TYPES) and value and value is not session.info
         ]
+        self._keeps_queues = True
 
     @contextmanager
     def keeping_queues(self) -> Iterator[None]:
@@ -65,17 +76,29 @@ class CommitSnapshot:
 
         A listener drops all pending jobs at a rollback, although the rows of an earlier ``commit()`` remain.
         """
-        self._queues = [queue for queue in self._queues if queue.container.get(queue.name)]
+        filled = [queue for queue in self._queues if self._keeps_queues and not queue.is_emptied]
         try:
             yield
         finally:
-            for queue in self._queues:
-                if not queue.container.get(queue.name):
+            for queue in filled:
+                if queue.is_emptied:
                     queue.container[queue.name] = queue.content.copy()
 
-    def forget_queues(self) -> None:
-        """Prevents the restoration of jobs that a listener may have sent already."""
-        self._queues.clear()
+    def stop_keeping_queues(self) -> None:
+        """Prevents a rollback from restoring jobs that a listener may have sent already."""
+        self._keeps_queues = False
+
+    @contextmanager
+    def restored_queues(self) -> Iterator[None]:
+        """Restores the collections that were emptied or removed since the commit, for example by teardown.
+
+        Other values are not restored, because teardown usually removes a resource in order to close it.
+        """
+        with ExitStack() as stack:
+            for queue in self._queues:
+                if queue.is_emptied:
+                    stack.enter_context(_overridden(queue.container, {queue.name: queue.content.copy()}))
+            yield
 
     @contextmanager
     def restored_objects(self, *, can_query: bool) -> Iterator[None]:

@@ -6,12 +6,12 @@ from contextlib import nullcontext, suppress
 from typing import Any, Callable, Optional
 
 from sqlalchemy import Connection
-from sqlalchemy.exc import DBAPIError
+from sqlalchemy.exc import DBAPIError, InvalidRequestError
 from sqlalchemy.orm import Session, SessionTransaction
 
 from ..records import MYSQL
 from .drivers import execute_raw, has_write_lock, in_sqlite_transaction, is_autocommit
-from .listeners import COMMIT_EVENTS, ROLLBACK_EVENTS, Listeners
+from .listeners import COMMIT_EVENTS, EVENTS, ROLLBACK_EVENTS, Listeners
 
 CONTROL_METHODS = ("commit", "rollback", "close", "begin")
 REPLACED_METHODS = (*CONTROL_METHODS, "get_nested_transaction", "in_nested_transaction")
@@ -152,13 +152,21 @@ class DeferredCommits:
                 self._without_expiry(self._commit)
         except BaseException:
             with suppress(Exception):
-                self._roll_back(is_visible=True)
+                self._abort()
             raise
         finally:
             self._restore(*REPLACED_METHODS)
             self._listeners.uninstall()
             if self._is_closed:
                 session.close()
+
+    def _abort(self) -> None:
+        """Ends the transaction even if the rollback fails, because teardown is over and nothing else would."""
+        try:
+            self._roll_back(is_visible=True)
+        except Exception:
+            with self._listeners.muted(*EVENTS):
+                self._originals["close"]()
 
     def _restore(self, *methods: str) -> None:
         for name in methods:
@@ -204,7 +212,10 @@ class DeferredCommits:
     def _roll_back_savepoints(self) -> None:
         while (nested := innermost_savepoint(self._session)) is not None:
             with suppress(DBAPIError):  # If this rollback fails, the final commit fails too and reports the error.
-                nested.rollback()
+                try:
+                    nested.rollback()
+                except InvalidRequestError:  # The savepoint was released, but a listener failed before it was closed.
+                    nested.close()
 
     def _without_expiry(self, commit: Callable[[], None]) -> None:
         """Commits without expiring loaded objects, which a stream or a background task may still use."""

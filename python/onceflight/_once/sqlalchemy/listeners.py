@@ -7,6 +7,7 @@ send its jobs before the real commit, or drop them when an empty savepoint is ro
 |-|-|
 | ``before_commit`` | at each ``commit()``, before the flush |
 | ``after_commit`` | once, after the real commit |
+| ``after_begin`` | as usual, with the real transaction in place of onceflight's savepoint |
 | ``after_rollback``, ``after_soft_rollback`` | at ``rollback()``, and when writes are discarded |
 | ``after_transaction_create``, ``after_transaction_end`` | for all transactions except onceflight's savepoints |
 
@@ -23,14 +24,14 @@ from typing import Any, Callable, ContextManager, Dict, Iterator, List, Optional
 from sqlalchemy.orm import Session, SessionTransaction
 
 from ..naming import log
-from .commit_snapshot import CommitSnapshot
+from .commit_snapshot import CommitSnapshot, Namespace
 
 Listener = Callable[..., None]
 Scope = Callable[[], ContextManager[object]]
 
 COMMIT_EVENTS = ("before_commit", "after_commit")
 ROLLBACK_EVENTS = ("after_rollback", "after_soft_rollback")
-EVENTS = (*COMMIT_EVENTS, *ROLLBACK_EVENTS, "after_transaction_create", "after_transaction_end")
+EVENTS = (*COMMIT_EVENTS, *ROLLBACK_EVENTS, "after_begin", "after_transaction_create", "after_transaction_end")
 
 IS_INEXACT = (
     "%s %s after a commit(). In a repeatable or atomic view, after_commit listeners run only once, at the end, so they"
@@ -47,15 +48,15 @@ class Listeners:
     savepoint: Optional[SessionTransaction] = None
     """The latest savepoint that stands in for the application's transaction."""
 
-    def __init__(self, session: Session, observer: object, scope: Scope, note: str) -> None:
-        """The methods of ``observer`` are onceflight's own listeners. ``scope`` surrounds the late listeners, and
-        ``note`` describes the request in logs.
+    def __init__(self, session: Session, observer: object, scope: Scope, namespace: Namespace, note: str) -> None:
+        """The methods of ``observer`` are onceflight's own listeners. ``scope`` surrounds the late listeners,
+        ``namespace`` holds the framework's variables for the request, and ``note`` describes the request in logs.
         """
         self._session = session
         self._observer = observer
         self._scope = scope
         self._note = note
-        self._snapshot = CommitSnapshot(session)
+        self._snapshot = CommitSnapshot(session, namespace)
         self._originals: Dict[str, Any] = {}
         self._pending: List[Listener] = []  # These ``after_commit`` listeners wait for the real commit.
         self._muted: Tuple[str, ...] = ()
@@ -70,7 +71,7 @@ class Listeners:
     def uninstall(self) -> None:
         for event, original in self._originals.items():
             setattr(self._session.dispatch, event, original)
-        self._snapshot = CommitSnapshot(self._session)  # The old one would keep the request's context alive.
+        self._snapshot = CommitSnapshot(self._session, {})  # The old one would keep the request's context alive.
 
     def call(self, event: str) -> None:
         """Calls the application's listeners for a ``commit()`` that doesn't reach the database."""
@@ -113,7 +114,7 @@ class Listeners:
     @contextmanager
     def ending(self) -> Iterator[None]:
         """Surrounds the real commit or rollback, after which no earlier ``commit()`` is pending."""
-        self._snapshot.forget_queues()
+        self._snapshot.stop_keeping_queues()
         try:
             with self.late():
                 yield
@@ -126,16 +127,17 @@ class Listeners:
     def _is_own(self, listener: Listener) -> bool:
         return getattr(listener, "__self__", None) is self._observer
 
-    def _on_event(self, event: str, session: Session, *transactions: SessionTransaction) -> None:
-        if transactions and transactions[0] is self.savepoint:
+    def _on_event(self, event: str, session: Session, *details: Any) -> None:
+        if details and details[0] is self.savepoint:
             if event == "after_transaction_end":
                 return
-            transactions = (transactions[0].parent or transactions[0],)
-        arguments = (session, *transactions)
-        if event in self._muted:
+            savepoint, *others = details
+            details = (savepoint.parent or savepoint, *others)
+        arguments = (session, *details)
+        if event in self._muted or event == "after_commit" and self._is_before_real_commit():
             return self._call_observer(event, arguments)
         if event == "after_commit":
-            self._snapshot.forget_queues()
+            self._snapshot.stop_keeping_queues()
         with self._snapshot.keeping_queues() if event in ROLLBACK_EVENTS else nullcontext():
             if self._is_late:
                 self._call_observer(event, arguments)
@@ -145,14 +147,22 @@ class Listeners:
             else:
                 self._originals[event](*arguments)
 
+    def _is_before_real_commit(self) -> bool:
+        """Returns whether an ``after_commit`` reports one of the view's savepoints after a deferred commit.
+
+        The listeners would send the jobs of that commit, although its rows can still be rolled back.
+        """
+        return bool(self._pending) and Session.get_nested_transaction(self._session) is not None
+
     def _call_observer(self, event: str, arguments: Tuple[object, ...]) -> None:
         for listener in filter(self._is_own, list(self._originals[event])):
             listener(*arguments)
 
     def _call_late(self, event: str, listeners: List[Listener], arguments: Tuple[object, ...]) -> None:
         objects = self._snapshot.restored_objects(can_query=event != "after_commit")
+        queues = self._snapshot.restored_queues() if event == "after_commit" else nullcontext()
         # A listener may begin and commit another transaction, whose events are ordinary.
-        with self.late(False), self.muted(), self._scope(), objects:
+        with self.late(False), self.muted(), self._scope(), objects, queues:
             for listener in listeners:
                 try:
                     listener(*arguments)

@@ -26,6 +26,7 @@ from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 from sqlalchemy.sql.expression import ReleaseSavepointClause, RollbackToSavepointClause, SavepointClause
 
 from ..work import Work
+from .commit_snapshot import Namespace
 from .database import SqlalchemyDatabase, records_on
 from .dedicated_connection import listen
 from .deferred_commits import DeferredCommits, innermost_savepoint
@@ -60,7 +61,9 @@ class ViewSession:
     # | DeferredCommits intercepts a rollback | are dropped | | |
     # | the transaction ends | are dropped | BEGUN to FAILED | False |
 
-    def __init__(self, work: Work, database: SqlalchemyDatabase, session: Session, listener_scope: Scope) -> None:
+    def __init__(
+        self, work: Work, database: SqlalchemyDatabase, session: Session, listener_scope: Scope, namespace: Namespace
+    ) -> None:
         defers = bool(work.policy.atomic or work.policy.is_repeatable)
         self._work, self._database, self._session, self._defers = work, database, session, defers
         transaction = session.get_transaction()
@@ -71,7 +74,7 @@ class ViewSession:
         )
         self._deferred: Optional[DeferredCommits] = None
         if defers and not has_explicit_transaction:
-            listeners = Listeners(session, self, listener_scope, work.request.note)
+            listeners = Listeners(session, self, listener_scope, namespace, work.request.note)
             self._deferred = DeferredCommits(session, self._connect, lambda: self.has_uncommitted_writes, listeners)
         self._connection: Optional[Connection] = None
         self._late_begin: Optional[LateBegin] = None

@@ -20,6 +20,7 @@ from ..naming import NamedRequest
 from ..policy import Policy
 from ..records import BUSY, IN_PROGRESS
 from ..work import ER_TABLE_DEF_CHANGED, LeaseLost, Work
+from .commit_snapshot import Namespace
 from .database import SqlalchemyDatabase, is_unavailable, records_on
 from .drivers import has_write_lock, in_sqlite_transaction
 from .reload import reload_objects
@@ -47,6 +48,10 @@ class SessionWork(Work):
     def listener_scope(self) -> ContextManager[object]:
         """Surrounds the application's session listeners that run after the view."""
         return nullcontext()
+
+    def request_namespace(self) -> Namespace:
+        """Returns the framework's variables for this request, where the view may keep jobs for its listeners."""
+        return {}
 
     def claim(self) -> None:
         if self._session is None or self.database.dialect != "sqlite":
@@ -82,7 +87,8 @@ class SessionWork(Work):
         if has_lock and (self._has_outdated_checks() or self._has_outdated_snapshot()):
             raise LeaseLost
         if self._session is not None:
-            self.transaction = ViewSession(self, self.database, self._session, self.listener_scope)
+            namespace = self.request_namespace()
+            self.transaction = ViewSession(self, self.database, self._session, self.listener_scope, namespace)
             self.transaction.start()
             if has_lock:
                 reload_objects(self._session)
