@@ -311,13 +311,10 @@ class Host(unittest.TestCase):
 
     @pytest.mark.nightly
     def test_sentry_gets_the_same_reports(self):
-        from sentry_sdk.integrations.flask import FlaskIntegration
-
         def reports_of(build):
-            options = {"integrations": [FlaskIntegration(transaction_style="url")], "send_default_pii": True}
             with ExitStack() as cleanup:
                 shop = build(cleanup)
-                with telemetry.sentry(**options) as reports:
+                with telemetry.sentry() as reports:
                     shop.visit()
                     # A query outside a request is a root span too.
                     result = reports.errors(), [span for span in reports.requests() if span[0].startswith("/")]
