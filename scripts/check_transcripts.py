@@ -51,7 +51,7 @@ ATTEMPTS = 5
 
 # Each of these pages uses the files and the shell of an earlier page, whose transcript therefore runs first.
 EARLIER_PAGES = {
-    ROOT / "docs/guides/payment-webhook.md": ROOT / "docs/pay-once.md",
+    ROOT / "docs/pay-once-webhook.md": ROOT / "docs/pay-once.md",
     ROOT / "docs/guides/unknown-outcomes.md": ROOT / "docs/guides/at-most-once.md",
 }
 
