@@ -1,1 +1,12 @@
-"""The implementation of ``@dedupe`` on top of the table."""
+"""The implementation of ``@dedupe`` on top of the table.
+
+| modules | job |
+|-|-|
+| ``arguments``, ``owners``, ``scope`` | derive a call's key from its arguments, its instance and its function |
+| ``module_check`` | warns when a store holds a function's results under another module's name |
+| ``call``, ``container_copies`` | protect a result from arguments that change while the work runs |
+| ``fast_path`` | finds a fresh result without calling the library |
+| ``generators``, ``foreground`` | share a generator's items, in the background or on a reader's thread |
+| ``renew``, ``clear`` | implement ``renew`` and ``cache_clear`` |
+| ``protocols`` | declares the static types of decorated functions |
+"""

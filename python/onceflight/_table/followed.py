@@ -17,9 +17,7 @@ from time import monotonic
 from typing import cast
 
 from ..outcome import Grant, Leader
-
-FOLLOWED = 6
-"""The index of the ``FollowedLead`` in a ``Leader``."""
+from .leader_fields import FOLLOWED
 
 REPEATED_EXPIRIES = 2
 """The number of consecutive expired leases after which the waits for their leads add up."""

@@ -13,6 +13,7 @@ from types import CodeType
 from .._values.names import printable
 from ..outcome import Leader
 from .followed import FollowedLead, RemoteLeads
+from .leader_fields import OFFSET, SINCE, SOURCE, TASK, THREAD
 
 logger = logging.getLogger("onceflight")
 
@@ -35,13 +36,13 @@ class LongWaits:
 
     def log(self, name: bytes, leader: Leader | None, lead: FollowedLead, summary: str, is_lock: bool) -> None:
         """Logs once per lead. ``summary`` says who has waited, and for how long."""
-        is_spawned_by_leader = leader is not None and (name, leader[2]) in started_by.get()
+        is_spawned_by_leader = leader is not None and (name, leader[SINCE]) in started_by.get()
         if not lead.claim_log(is_spawned_by_leader):
             return
         if leader is not None:
             detail = f"is led {describe_leader(leader)}"
             # This happens in a notebook when a cell begins a key, fails, and is run again.
-            if not leader[0] and getattr(leader[3], "co_name", None) == "<module>":
+            if not leader[THREAD] and getattr(leader[SOURCE], "co_name", None) == "<module>":
                 detail += ". A variable may still have that lead: abandon it, or begin by `with table.begin(...)`"
         elif self._is_durable:
             detail = "another process leads"
@@ -61,16 +62,16 @@ def describe_key(name: bytes) -> str:
 
 def describe_leader(leader: Leader) -> str:
     """Describes the leader: its thread or task, its start time and its source line."""
-    thread, task, since, source, offset = leader[:5]
+    thread, task, source = leader[THREAD], leader[TASK], leader[SOURCE]
     parts = []
     if task is not None:
         parts.append(f"by the task {task.get_name()!r}")
     elif thread:
         names = [each.name for each in threading.enumerate() if each.ident == thread]
         parts.append(f"by the thread {names[0] if names else thread!r}")
-    parts.append(time.strftime("since %H:%M:%S", time.localtime(time.time() - time.monotonic() + since)))
+    parts.append(time.strftime("since %H:%M:%S", time.localtime(time.time() - time.monotonic() + leader[SINCE])))
     code = getattr(source.func if isinstance(source, partial) else source, "__code__", source)
     if isinstance(code, CodeType):
-        lines = [line for start, line in dis.findlinestarts(code) if start <= offset and line is not None]
+        lines = [line for start, line in dis.findlinestarts(code) if start <= leader[OFFSET] and line is not None]
         parts.append(f"from {code.co_filename}:{lines[-1] if lines else code.co_firstlineno}")
     return ", ".join(parts)

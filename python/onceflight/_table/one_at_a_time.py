@@ -19,6 +19,7 @@ from .._values.callee import _flags, is_coroutine_function
 from .._values.names import to_name
 from ..errors import Cancelled
 from ..outcome import Begun, Lead
+from .leader_fields import TASK, THREAD
 
 if TYPE_CHECKING:
     from ..table import Table
@@ -176,7 +177,9 @@ async def _hold_async(table: Table, key: object, timeout: Duration | None) -> As
         with suppress(Cancelled):
             lead = await table.aio.begin(name, _request=request())
     if lead._grant is not None and lead._grant.leader is not None:
-        lead._grant.leader[:2] = get_ident(), asyncio.current_task()  # Deadlock detection needs the owner.
+        # Deadlock detection needs the owner.
+        lead._grant.leader[THREAD] = get_ident()
+        lead._grant.leader[TASK] = asyncio.current_task()
     try:
         yield lead
     finally:
