@@ -127,8 +127,10 @@ fn read_only_file_system_fails_to_open(fixture: &Fixture) {
     let remount = |options: &str| {
         // The file is closed shortly after its table is dropped, and the mount is busy until then.
         eventually("the disk is remounted", || {
-            let mount = Command::new("mount").args(["-o", options]).arg(&disk).status().unwrap();
-            mount.success().then_some(())
+            // Given no source, `mount` would repeat the old options, whose user ID is valid only
+            // outside the namespace.
+            let mount = Command::new("mount").args(["-o", options, "none"]).arg(&disk).status();
+            mount.unwrap().success().then_some(())
         });
     };
     remount("remount,ro");
