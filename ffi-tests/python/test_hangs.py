@@ -356,13 +356,15 @@ class Cases(Hangs):
 
     def test_function_that_takes_over_is_logged_only_after_two_expired_leases(self):
         clock = Clock(self)
-        for expiries in (1, 2):
+        # Without options, an in-memory table takes its fast path.
+        for expiries, options in itertools.product((1, 2), ({}, {"timeout": PATIENCE})):
+            self.messages.clear()
             table, key, work, leads = self.table(lease=LONG, heartbeat=False), self.key(), Work(self), []
             for _ in range(expiries):
                 leads.append(table.begin(key))
                 self.lose_leader(table, key, leads[-1], clock)
             clock.now += 100
-            self.hang(work, lambda: table.run(key, work, timeout=PATIENCE))
+            self.hang(work, lambda: table.run(key, work, **options))
             self.assertRaises(Timeout, table.run, key, work, timeout=BRIEF)
             self.assertEqual(len(self.logged), expiries - 1)
 
