@@ -178,7 +178,8 @@ impl LeadDriver {
         }
         let (lead, effects) = self.registry.apply(id, event)?;
         if effects.followers == Followers::QueryStore {
-            // A write is in flight if the lead ends because its leader has gone.
+            // A working lead that ends during its own settling write has been abandoned or dropped,
+            // because a completion or a cancellation leaves that phase first.
             let end = match lead.state.phase {
                 Phase::Working if lead.state.write.is_in_flight() => LeadEnd::Abandoned,
                 Phase::Cancelled => LeadEnd::Unused,
