@@ -9,6 +9,7 @@ import io
 import itertools
 import logging
 import threading
+import time
 import unittest
 import weakref
 from contextlib import suppress
@@ -364,6 +365,7 @@ class Cases(Hangs):
                 leads.append(table.begin(key))
                 self.lose_leader(table, key, leads[-1], clock)
             clock.now += 100
+            time.sleep(BRIEF)  # The lease expires, so that the next call leads without waiting.
             self.hang(work, lambda: table.run(key, work, **options))
             self.assertRaises(Timeout, table.run, key, work, timeout=BRIEF)
             self.assertEqual(len(self.logged), expiries - 1)
