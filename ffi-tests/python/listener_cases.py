@@ -349,6 +349,17 @@ class Flask(Rules, FlaskCase):
         self.statuses(view)
         self.assertEqual(self.sent, [{"removed": ["receipt"], "cleared": ["invoice"]}])
 
+    def test_jobs_that_another_hook_takes_from_the_session_are_not_sent_again(self):
+        def send_jobs(session):
+            self.sent.extend(session.info.pop("jobs", []))
+
+        def view(session):
+            flask.after_this_request(lambda response: send_jobs(session) or response)
+            commit_order(session)
+
+        self.listen("after_commit", send_jobs)
+        self.assertEqual((self.statuses(view), len(self.sent)), ([200], 1))
+
     def test_a_failed_rollback_still_ends_the_transaction(self):
         def view(session):
             self.session = session  # Otherwise garbage collection could end the transaction.

@@ -90,13 +90,14 @@ class CommitSnapshot:
 
     @contextmanager
     def restored_queues(self) -> Iterator[None]:
-        """Restores the collections that were emptied or removed since the commit, for example by teardown.
+        """Restores the namespace's collections that were emptied or removed since the commit, as by teardown.
 
-        Other values are not restored, because teardown usually removes a resource in order to close it.
+        Other values are not restored, because teardown usually removes a resource in order to close it. Nor are the
+        session's collections, because a hook that empties one has probably sent its jobs.
         """
         with ExitStack() as stack:
             for queue in self._queues:
-                if queue.is_emptied:
+                if queue.container is self._namespace and queue.is_emptied:
                     stack.enter_context(_overridden(queue.container, {queue.name: queue.content.copy()}))
             yield
 
