@@ -5,7 +5,7 @@ from __future__ import annotations
 import ctypes
 import math
 from ctypes import byref, c_uint64
-from typing import Callable, ClassVar, Dict, Iterable, List, NamedTuple, Optional, Tuple, Union
+from typing import Callable, ClassVar, Iterable, List, NamedTuple, Optional, SupportsIndex, Tuple, Union
 
 from ._native import (
     DEFAULT,
@@ -356,14 +356,14 @@ class Sessions:
         check(quick.sessions_stats(self._at, byref(found)))
         return SessionStats(found.sessions, found.response_bytes, found.now_ms)
 
-    def __getstate__(self) -> Tuple[bytes, Dict[str, object]]:
+    def __reduce_ex__(self, protocol: SupportsIndex) -> Union[str, Tuple[object, ...]]:
+        # A subclass that pickles itself keeps its own format.
+        bases = [base for base in type(self).__mro__ if base is not object]
+        if any("__getstate__" in vars(base) or "__reduce__" in vars(base) for base in bases):
+            return super().__reduce_ex__(protocol)
         # The remaining attributes belong to a subclass or to the application.
         attributes = {name: value for name, value in vars(self).items() if name not in ("_handle", "_turn")}
-        return self.snapshot(), attributes
-
-    def __setstate__(self, state: Tuple[bytes, Dict[str, object]]) -> None:
-        snapshot, attributes = state
-        vars(self).update(vars(Sessions.restore(snapshot)), **attributes)
+        return type(self).restore, (self.snapshot(),), attributes or None
 
     def __copy__(self) -> Sessions:
         """Returns another reference to the same table. Without this method, ``copy`` would take a snapshot."""
