@@ -8,6 +8,7 @@ import gc
 import io
 import itertools
 import logging
+import math
 import threading
 import time
 import unittest
@@ -127,7 +128,8 @@ class Clock:
     """Replaces the clock of the log, so that a slow machine cannot make a healthy program look stuck."""
 
     def __init__(self, case):
-        self.now = waits.monotonic()
+        # With a fraction, adding 30 seconds could advance the clock by slightly less.
+        self.now = math.ceil(waits.monotonic())
         case.patch(waits, monotonic=lambda: self.now, LOG_AFTER=30)
         case.patch(followed, monotonic=lambda: self.now)
 
@@ -345,7 +347,7 @@ class Cases(Hangs):
 
     def test_work_that_always_outlasts_its_lease_is_logged_once(self):
         clock = Clock(self)
-        clock.now = int(clock.now) + 3600  # A wait counts only from the start of its lead, which is a real time.
+        clock.now += 3600  # A wait counts only from the start of its lead, which is a real time.
         for begin in (lambda: table.begin(key), lambda: asyncio.run(table.aio.begin(key))):
             table, key, leads = self.table(lease=LONG, heartbeat=False), self.key(), []
             self.messages.clear()
