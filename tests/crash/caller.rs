@@ -28,8 +28,8 @@ use crate::worker::CrashPlan;
 
 /// The lease is short, so that many leads are lost in a short time.
 pub const LEASE: Duration = Duration::from_millis(200);
-/// The timeout for each call to the store.
-pub const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for each call to the store. It includes a resend, for which MySQL waits 2.5 seconds.
+pub const STORE_TIMEOUT: Duration = Duration::from_millis(3500);
 /// The time that `begin` allows the store even if its own deadline has nearly passed.
 const MIN_STORE_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long a call may overrun its deadline on a busy machine.

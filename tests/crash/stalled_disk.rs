@@ -17,8 +17,9 @@ use test_support::{TempDir, temp_dir};
 use crate::harness::{Fixture, MAX_WAIT, on_every_store, response};
 
 const LONG: Duration = Duration::from_secs(3600);
-/// The timeout of a first call, during which the pool resends its statement.
-const FIRST_TIMEOUT: Duration = Duration::from_millis(2500);
+/// The timeout of a first call, during which the pool resends its statement. MySQL does so after
+/// 2.5 seconds.
+const FIRST_TIMEOUT: Duration = Duration::from_millis(4500);
 const REPEAT_TIMEOUT: Duration = Duration::from_millis(700);
 
 on_every_store!(@postgres, "postgres": no_write_is_confirmed);
