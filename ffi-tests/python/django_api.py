@@ -1,9 +1,10 @@
 """Tests of how REST framework authenticates a request that has a key. django_cases.py runs them."""
 
+import copy
 import uuid
 from contextlib import suppress
 from datetime import timedelta
-from functools import wraps
+from functools import partial, wraps
 from itertools import permutations, product
 from types import SimpleNamespace
 from unittest import mock, skipUnless
@@ -209,6 +210,27 @@ class SingleAuthentication(Api):
         self.handle = lambda request: request.partner
         self.assertEqual(self.post(self.serve("method", [authenticator_of(authenticate)])).json(), "acme")
 
+    def test_an_authenticator_may_copy_the_request(self):
+        def authenticate(request):
+            return User.objects.get(username=copy.copy(request).headers["X-User"]), None
+
+        def order(name):
+            return self.client.post(path, headers={"X-User": name, "Idempotency-Key": "k1"}).json()
+
+        User.objects.create(username="bob")
+        path = self.serve("method", [authenticator_of(authenticate)])
+        self.assertEqual([order(name) for name in ("ada", "bob", "ada")], [1, 2, 1])
+
+    def test_an_authenticator_with_its_own_client_runs_once(self):
+        authenticate = mock.Mock(return_value=(self.ada, None))
+
+        class WithClient(authenticator_of(authenticate)):
+            def __init__(self):
+                self.client = object()
+
+        response = self.post(self.serve("method", [WithClient]))
+        self.assertEqual((response.status_code, authenticate.call_count), (201, 1))
+
     def test_an_authenticator_may_parse_a_large_upload(self):
         def authenticate(request):
             return request.POST.get("access_token") or (self.ada, None)
@@ -295,6 +317,15 @@ class SingleAuthentication(Api):
             return [SessionAuthentication() if view.kwargs.get("shop") else ScopedToken()]
 
         self.assertEqual(self.post(self.serve("method", [], get_authenticators=get_authenticators)).status_code, 403)
+
+    def test_a_property_may_configure_the_authenticators_by_the_url(self):
+        class ShopToken(ScopedToken):
+            def __init__(self, shop):
+                self.keyword = shop or "Token"
+
+        path = self.serve("method", property(lambda view: [partial(ShopToken, view.kwargs.get("shop"))]))
+        statuses = [self.post(path, f"{keyword} write").status_code for keyword in ("Token", "books")]
+        self.assertEqual(statuses, [401, 201])
 
     def test_the_user_is_loaded_again_only_if_another_request_has_held_the_lock(self):
         def append_to_name(request):

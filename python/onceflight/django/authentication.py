@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import UserDict
 from contextlib import contextmanager
 from functools import cache, wraps
-from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
+from typing import Any, Callable, Dict, Iterator, List, Optional
 
 from django.core.exceptions import PermissionDenied
 from django.http import Http404, HttpRequest
@@ -118,10 +118,13 @@ class EarlyAuthentication:
         self.needs_view = self.needs_view or name in NEGOTIATED_ATTRIBUTES
 
 
-def _configuration(api_request: Any) -> List[Tuple[type, Dict[str, Any]]]:
-    """Describes the authenticators and parsers, which a view may choose and configure for each request."""
-    parts = [*api_request.authenticators, *api_request.parsers]
-    return [(type(part), dict(getattr(part, "__dict__", {}))) for part in parts]
+def _configuration(api_request: Any) -> List[type]:
+    """Returns the classes of the authenticators and parsers.
+
+    Their attributes are omitted, because each instance may create its own client. A view can configure them for a
+    request only in a hook, which ``has_custom_hooks`` detects.
+    """
+    return [type(part) for part in (*api_request.authenticators, *api_request.parsers)]
 
 
 def _patch_perform_authentication() -> None:
@@ -195,7 +198,9 @@ def _watched_class(request_class: Any) -> type:
     """Returns a subclass of REST framework's request that reports which attributes it lacks."""
 
     def get_missing(api_request: Any, name: str) -> Any:
-        api_request._onceflight_on_missing(name)
+        # `copy.copy` looks up attributes on the new object before it has copied the callback.
+        if on_missing := vars(api_request).get("_onceflight_on_missing"):
+            on_missing(name)
         return request_class.__getattr__(api_request, name)
 
     return type(request_class.__name__, (request_class,), {"__getattr__": get_missing})

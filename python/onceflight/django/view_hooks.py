@@ -20,7 +20,9 @@ HOOKS = (
     "initialize_request",
     "get_parser_context",
     "get_parsers",
+    "parser_classes",
     "get_authenticators",
+    "authentication_classes",
     "get_content_negotiator",
     "default_response_headers",
     "allowed_methods",
@@ -32,7 +34,7 @@ HOOKS = (
     "determine_version",
     "perform_authentication",
 )
-"""The methods that REST framework calls up to the authentication, on a view and on its POLICY_CLASSES."""
+"""The methods and properties that REST framework calls up to the authentication, on a view and its POLICY_CLASSES."""
 POLICY_CLASSES = ("content_negotiation_class", "versioning_class")
 FRAMEWORKS = ("django", "rest_framework", "onceflight")
 
