@@ -3,6 +3,7 @@
 gunicorn --workers 4 dashboard:app
 """
 
+import logging
 import os
 import time
 from datetime import datetime
@@ -12,6 +13,7 @@ from flask import Flask
 
 from onceflight import Table, dedupe
 
+logging.basicConfig()  # onceflight reports a store's outages only if logging is configured.
 app = Flask(__name__)
 table = Table(os.environ.get("DASHBOARD_STORE", "sqlite:dashboard.db"))
 FRESH_FOR = float(os.environ.get("DASHBOARD_FRESH_FOR", "10"))
