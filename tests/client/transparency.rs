@@ -111,8 +111,9 @@ fn leader_timeout_promotes_follower() {
     let url = server.url("/");
     let soon = Some(Duration::from_millis(300));
     thread::scope(|scope| {
+        // A global timeout could end before the request is sent.
         let impatient =
-            scope.spawn(|| agent.get(&url).config().timeout_global(soon).build().call());
+            scope.spawn(|| agent.get(&url).config().timeout_recv_response(soon).build().call());
         server.requests(1);
         let patient = scope.spawn(|| text(agent.get(&url).call()));
         server.requests(2);
