@@ -8,6 +8,7 @@
 //! A lead may outlive its thread, so it refers to the thread by a [`serial`] number, which is never
 //! reused.
 
+pub(crate) mod detach;
 pub(crate) mod join;
 pub(crate) mod scheduling;
 

@@ -7,49 +7,31 @@
 //! them.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{Builder, park};
+use std::thread::Builder;
 
-use super::join;
+use super::{detach, join};
 use crate::platform::signals;
 
 /// Starts a background thread with all signals blocked.
 pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let builder = Builder::new().name(name.into());
-    let work = || {
+    let is_real_time = system::is_real_time();
+    let work = move || {
+        if is_real_time {
+            system::reset_niceness();
+        }
         work();
         join::join_finished();
     };
-    if system::is_real_time() {
-        spawn_with_default_scheduling(builder, work)
-    } else {
-        signals::with_all_blocked(|| builder.spawn(work)).map(join::register)
-    }
-}
-
-fn spawn_with_default_scheduling(
-    builder: Builder,
-    work: impl FnOnce() + Send + 'static,
-) -> io::Result<()> {
-    // The thread waits for the reset. If it had already exited, its ID would be 0, and the system
-    // calls would apply to the creator instead.
-    let reset = Arc::new(AtomicBool::new(false));
-    let is_reset = Arc::clone(&reset);
-    let thread = signals::with_all_blocked(|| {
-        builder.spawn(move || {
-            while !is_reset.load(Ordering::Acquire) {
-                park();
-            }
-            system::reset_niceness();
-            work();
-        })
-    })?;
-    system::reset_policy_and_affinity(&thread);
-    reset.store(true, Ordering::Release);
-    thread.thread().unpark();
-    join::register(thread);
-    Ok(())
+    // The thread waits for this call. If it had already exited, its ID would be 0, and the reset
+    // would apply to the creator instead.
+    let register = |thread| {
+        if is_real_time {
+            system::reset_policy_and_affinity(&thread);
+        }
+        join::register(thread);
+    };
+    signals::with_all_blocked(|| detach::spawn(builder, work, register))
 }
 
 /// Errors are ignored: if a sandbox rejects a call, the thread keeps the inherited setting.

@@ -224,8 +224,9 @@ impl State {
         let connection = number / 2;
         inner.streams.push(Arc::downgrade(&from));
         inner.connections += usize::from(matches!(direction, Direction::ToServer));
-        drop(inner);
         let state = Arc::clone(self);
+        // The lock stays held, so the thread cannot exit while its handle is dropped. glibc's
+        // `pthread_detach` could otherwise read freed memory.
         thread::spawn(move || {
             let (mut from, mut to) = (&*from, &*to);
             let mut buffer = vec![0; 32 << 10];
@@ -277,6 +278,7 @@ impl State {
                 Direction::ToClient => Shutdown::Both,
             });
         });
+        drop(inner);
     }
 }
 
