@@ -434,7 +434,7 @@ class Lifetimes(unittest.TestCase):
 
         def work():
             for allocations in range(1, 100):
-                gc.collect()
+                gc.collect(0)
                 gc.set_threshold(allocations)  # so that each place inside has its turn
                 Nosy()
                 table.run("k", lambda: 1, ttl=600)
