@@ -42,8 +42,8 @@ mod tests {
 
     #[test]
     fn work_begins_after_the_thread_is_detached() {
-        let (begin, begun) = mpsc::channel();
-        let work = move || begin.send(()).unwrap();
+        let (sender, begun) = mpsc::channel();
+        let work = move || sender.send(()).unwrap();
         let detach = |_| assert_eq!(begun.recv_timeout(HEAD_START), Err(RecvTimeoutError::Timeout));
         spawn(Builder::new(), work, detach).unwrap();
         begun.recv().unwrap();
