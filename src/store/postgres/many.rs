@@ -198,9 +198,13 @@ fn in_halves<T: Sync, A: Send>(
     thread::scope(|scope| {
         let helper = thread::Builder::new().name("onceflight-many".into());
         let helper = helper.spawn_scoped(scope, || query(other));
-        let mut results = query(one)?;
-        results.extend(match helper {
-            Ok(helper) => helper.join().unwrap_or_else(|panic| panic::resume_unwind(panic))?,
+        let first = query(one);
+        // The helper is joined even after an error, because detaching a thread while it exits can
+        // crash (see `platform/thread/detach.rs`).
+        let joined = helper.map(thread::ScopedJoinHandle::join);
+        let mut results = first?;
+        results.extend(match joined {
+            Ok(second) => second.unwrap_or_else(|panic| panic::resume_unwind(panic))?,
             Err(_) => query(other)?,
         });
         Ok(results)
