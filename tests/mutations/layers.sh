@@ -71,6 +71,8 @@ mutation stream-reset proxy connections::rejected_http_2_upload_receives_its_res
     src/bin/onceflight/server/upload.rs 's/if !body\.is_end_stream\(\) =>/if false =>/'
 mutation lost-at-the-end proxy backend::unsafe_request_avoids_connections_that_may_be_closing \
     src/bin/onceflight/proxy/backend/pool.rs 's/let is_confirmed = .*?;/let is_confirmed = true;/'
+mutation idle-connections-accumulate proxy backend::occasional_unsafe_requests_accumulate_no_connections \
+    src/bin/onceflight/proxy/backend/pool.rs 's/idle\.remove\(0\);//'
 mutation late-from-the-start proxy backend::backend_timeout_restarts_for_each_request \
     src/bin/onceflight/proxy/backend/connection.rs 's/(full timeout\.\s+)activity\.restart\(\);/$1if activity.since().is_none() { activity.restart() }/'
 mutation stream-crowded proxy connections::unread_http_2_upload_blocks_no_other_stream \

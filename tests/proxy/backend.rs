@@ -363,6 +363,26 @@ fn pooled_connection_is_reused() {
     assert_eq!(connections("connection: Keep-Alive\r\n", 3, [POST; 3]), (1, all_ok));
 }
 
+/// Like Go's server by default, this backend never closes an idle connection.
+#[test]
+fn occasional_unsafe_requests_accumulate_no_connections() {
+    const MAX_UNSAFE_IDLE: Duration = Duration::from_secs(1);
+    const HEAD: &str = "HTTP/1.1 200 OK\r\nconnection: keep-alive\r\ncontent-length: 1\r\n\r\n";
+    let (report_closed, closed) = mpsc::channel();
+    let url = scripted(move |number, mut stream| {
+        while !read_head(&mut stream).is_empty() {
+            write!(stream, "{HEAD}{number}").unwrap();
+        }
+        let _ = report_closed.send(number);
+    });
+    let proxy = Proxy::start(&["--backend", &url]);
+    let mut client = Client::connect(&proxy);
+    while client.send(POST).response().ends_with('1') {
+        thread::sleep(MAX_UNSAFE_IDLE);
+    }
+    assert_eq!(closed.recv_timeout(LIMIT), Ok(1), "the second connection replaces the first");
+}
+
 /// Like uWSGI, this backend closes some time after its response, and loses a request that is sent
 /// meanwhile.
 #[test]

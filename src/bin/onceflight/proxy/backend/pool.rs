@@ -94,15 +94,21 @@ impl Pool {
             }
         }
         let is_confirmed = self.keep_alive.is_confirmed.load(Relaxed);
-        loop {
-            let fits = |&mut (since, _): &mut (Instant, _)| {
-                takes_any || is_confirmed && since.elapsed() < MAX_UNSAFE_IDLE
-            };
-            let (_, mut connection) = idle.pop_if(fits)?;
+        let fits = |&mut (since, _): &mut (Instant, _)| {
+            takes_any || is_confirmed && since.elapsed() < MAX_UNSAFE_IDLE
+        };
+        while let Some((_, mut connection)) = idle.pop_if(fits) {
             if connection.protocol.is_open() {
                 return Some(connection);
             }
         }
+        // The caller's new connection replaces the oldest one. Otherwise unsafe requests would fill
+        // the pool with connections that they cannot use. Until keep-alive is confirmed, the oldest
+        // connection stays, because its age is the evidence.
+        if is_confirmed && !idle.is_empty() {
+            idle.remove(0);
+        }
+        None
     }
 
     /// Returns a connection to the pool if it is reusable.
