@@ -73,6 +73,8 @@ mutation lost-at-the-end proxy backend::unsafe_request_avoids_connections_that_m
     src/bin/onceflight/proxy/backend/pool.rs 's/let is_confirmed = .*?;/let is_confirmed = true;/'
 mutation idle-connections-accumulate proxy backend::occasional_unsafe_requests_accumulate_no_connections \
     src/bin/onceflight/proxy/backend/pool.rs 's/idle\.remove\(0\);//'
+mutation keep-alive-never-confirmed proxy backend::frequent_unsafe_requests_confirm_keep_alive \
+    src/bin/onceflight/proxy/backend/pool.rs 's/if is_confirmed && (!idle\.is_empty)/if $1/'
 mutation late-from-the-start proxy backend::backend_timeout_restarts_for_each_request \
     src/bin/onceflight/proxy/backend/connection.rs 's/(full timeout\.\s+)activity\.restart\(\);/$1if activity.since().is_none() { activity.restart() }/'
 mutation stream-crowded proxy connections::unread_http_2_upload_blocks_no_other_stream \

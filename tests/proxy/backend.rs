@@ -1,5 +1,6 @@
 //! Backends that are down or slow, or whose responses are too large to share.
 
+use std::collections::HashSet;
 use std::io::{Read, Write};
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -363,24 +364,54 @@ fn pooled_connection_is_reused() {
     assert_eq!(connections("connection: Keep-Alive\r\n", 3, [POST; 3]), (1, all_ok));
 }
 
-/// Like Go's server by default, this backend never closes an idle connection.
-#[test]
-fn occasional_unsafe_requests_accumulate_no_connections() {
-    const MAX_UNSAFE_IDLE: Duration = Duration::from_secs(1);
-    const HEAD: &str = "HTTP/1.1 200 OK\r\nconnection: keep-alive\r\ncontent-length: 1\r\n\r\n";
+/// Starts a backend that never closes a connection, and responds with `header` and the connection's
+/// number. Returns its URL, and the numbers of the connections that the proxy closes.
+fn keep_alive_backend(header: &'static str) -> (String, mpsc::Receiver<usize>) {
     let (report_closed, closed) = mpsc::channel();
     let url = scripted(move |number, mut stream| {
+        let length = number.to_string().len();
+        let head = format!("HTTP/1.1 200 OK\r\n{header}content-length: {length}\r\n\r\n");
         while !read_head(&mut stream).is_empty() {
-            write!(stream, "{HEAD}{number}").unwrap();
+            write!(stream, "{head}{number}").unwrap();
         }
         let _ = report_closed.send(number);
     });
+    (url, closed)
+}
+
+/// Sends a POST to a [`keep_alive_backend`], and returns the number of the connection that it used.
+fn connection_of_post(client: &mut Client) -> usize {
+    let response = client.send(POST).response();
+    response.lines().last().unwrap().parse().expect(&response)
+}
+
+#[test]
+fn occasional_unsafe_requests_accumulate_no_connections() {
+    const INTERVAL: Duration = Duration::from_secs(1);
+    let (url, closed) = keep_alive_backend("connection: keep-alive\r\n");
     let proxy = Proxy::start(&["--backend", &url]);
     let mut client = Client::connect(&proxy);
-    while client.send(POST).response().ends_with('1') {
-        thread::sleep(MAX_UNSAFE_IDLE);
+    let began = Instant::now();
+    while connection_of_post(&mut client) == 1 {
+        assert!(began.elapsed() < LIMIT, "a POST reuses an old connection");
+        thread::sleep(INTERVAL);
     }
     assert_eq!(closed.recv_timeout(LIMIT), Ok(1), "the second connection replaces the first");
+}
+
+/// Like Go's server, this backend supports keep-alive without announcing it.
+#[test]
+fn frequent_unsafe_requests_confirm_keep_alive() {
+    const INTERVAL: Duration = Duration::from_millis(50);
+    let (url, _) = keep_alive_backend("");
+    let proxy = Proxy::start(&["--backend", &url]);
+    let mut client = Client::connect(&proxy);
+    let began = Instant::now();
+    let mut used = HashSet::new();
+    while used.insert(connection_of_post(&mut client)) {
+        assert!(began.elapsed() < LIMIT, "no POST reuses a connection");
+        thread::sleep(INTERVAL);
+    }
 }
 
 /// Like uWSGI, this backend closes some time after its response, and loses a request that is sent

@@ -84,7 +84,7 @@ impl Pool {
     }
 
     /// Takes the most recently used open connection. `takes_any` is set if the request tolerates a
-    /// connection that the backend is closing.
+    /// connection that the backend is closing. If all connections are too old, one is closed.
     pub fn take(&self, takes_any: bool) -> Option<Box<Connection>> {
         let mut idle = self.connections.lock();
         if !self.keep_alive.is_confirmed.load(Relaxed) {
@@ -104,7 +104,7 @@ impl Pool {
         }
         // The caller's new connection replaces the oldest one. Otherwise unsafe requests would fill
         // the pool with connections that they cannot use. Until keep-alive is confirmed, the oldest
-        // connection stays, because its age is the evidence.
+        // connection stays, because it confirms keep-alive by staying open.
         if is_confirmed && !idle.is_empty() {
             idle.remove(0);
         }
