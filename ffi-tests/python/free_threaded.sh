@@ -20,7 +20,7 @@ PYTHONPATH=python "$python" -c 'import onceflight, sys; sys.exit("the GIL is ena
 venv=$(mktemp -d)
 trap 'rm -rf "$venv"' EXIT
 "$python" -m venv "$venv"
-"$venv/bin/pip" install -q --disable-pip-version-check pytest django fastapi flask httpx httpx2 sqlalchemy
+"$venv/bin/pip" install -q --disable-pip-version-check pytest aiosqlite django fastapi flask httpx httpx2 'sqlalchemy[asyncio]'
 
 (($#)) || set -- aio annotations cache copies dedupe default_key durations event_log fast_path foreground_generators \
     generators locks nothing_happened process refresh refresh_arguments run run_many sessions settling sqlite_wal stale \

@@ -106,6 +106,7 @@ class Workers(Sqlite, unittest.TestCase):
             print(file=worker.stdin, flush=True)
         outputs = [worker.communicate(timeout=PATIENCE) for worker in workers]
         self.assertEqual([errors for _, errors in outputs], [""] * len(workers))
+        self.assertEqual([worker.returncode for worker in workers], [0] * len(workers))
         return [int(checkpoints) for checkpoints, _ in outputs]
 
     def assert_wal_is_bounded(self, framework, style):

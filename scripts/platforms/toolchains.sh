@@ -94,14 +94,25 @@ END
 )
 
 # The host's pip installs the packages, because the musl Python lacks TLS and Wine lacks the host's pip configuration.
+pip_install() { # SITE_PACKAGES ARGUMENT...
+    "$platforms/zig/bin/pip" install --quiet --no-compile --python-version 3.11 --only-binary :all: --target "$@"
+}
+
 install_packages() { # SITE_PACKAGES WHEEL_TAG...
     local tags=("${@:2}")
     rm -rf "$1"
-    "$platforms/zig/bin/pip" install --quiet --no-compile --target "$1" --python-version 3.11 --only-binary :all: \
-        "${tags[@]/#/--platform=}" --requirement scripts/platforms/packages.txt
+    pip_install "$1" "${tags[@]/#/--platform=}" --requirement scripts/platforms/packages.txt
 }
+
 install_windows_packages() { install_packages "$platforms/windows-python/Lib/site-packages" win_amd64; }
-install_musl_packages() { install_packages "$platforms/musl-python/lib/python3.11/site-packages" musllinux_1_{1,2}_x86_64; }
+
+install_musl_packages() {
+    local site_packages=$platforms/musl-python/lib/python3.11/site-packages
+    install_packages "$site_packages" musllinux_1_{1,2}_x86_64
+    # greenlet's musllinux_1_2 wheels crash on import, because Debian 12's musl 1.2.3 ignores their RELR relocations.
+    rm -r "$site_packages"/greenlet*
+    pip_install "$site_packages" --upgrade --platform=musllinux_1_1_x86_64 greenlet==3.2.5
+}
 
 # once FUNCTION [ARGUMENT] runs the function unless an earlier run has finished it.
 once() {
@@ -127,6 +138,8 @@ once install_std x86_64-pc-windows-gnu
 once install_std x86_64-unknown-linux-musl
 once install_windows_python
 once install_wine_prefix
-once install_windows_packages
 once install_musl_python
-once install_musl_packages
+# The checksum is part of the stamp, so that a changed list of packages is installed again.
+packages_checksum=$(cat scripts/platforms/packages.txt ffi-tests/python/constraints.txt | cksum)
+once install_windows_packages "$packages_checksum"
+once install_musl_packages "$packages_checksum"
