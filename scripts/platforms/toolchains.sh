@@ -5,6 +5,7 @@ set -euo pipefail
 # shellcheck source=scripts/platforms/environment.sh
 . "$(dirname "$0")/environment.sh"
 rust_version=1.94.0
+musl_greenlet=greenlet==3.2.5
 
 command -v micromamba >/dev/null ||
     { echo "toolchains: micromamba was not found; install it (https://mamba.readthedocs.io)" >&2 && exit 1; }
@@ -111,16 +112,17 @@ install_musl_packages() {
     install_packages "$site_packages" musllinux_1_{1,2}_x86_64
     # greenlet's musllinux_1_2 wheels crash on import, because Debian 12's musl 1.2.3 ignores their RELR relocations.
     rm -r "$site_packages"/greenlet*
-    pip_install "$site_packages" --upgrade --platform=musllinux_1_1_x86_64 greenlet==3.2.5
+    pip_install "$site_packages" --upgrade --platform=musllinux_1_1_x86_64 "$musl_greenlet"
 }
 
-# once FUNCTION [ARGUMENT] runs the function unless an earlier run has finished it.
+# once FUNCTION [ARGUMENT] runs the function unless an earlier run has finished it with the same `inputs`.
 once() {
     local stamp="$platforms/installed/$rust_version $*"
-    [[ ! -e $stamp ]] || return 0
+    [[ ! -e $stamp || $(<"$stamp") != "${inputs-}" ]] || return 0
+    rm -f "$stamp"
     echo "toolchains: $*"
     "$@"
-    touch "$stamp"
+    echo "${inputs-}" >"$stamp"
 }
 
 mkdir -p "$platforms"/{bin,installed}
@@ -139,7 +141,6 @@ once install_std x86_64-unknown-linux-musl
 once install_windows_python
 once install_wine_prefix
 once install_musl_python
-# The checksum is part of the stamp, so that a changed list of packages is installed again.
-packages_checksum=$(cat scripts/platforms/packages.txt ffi-tests/python/constraints.txt | cksum)
-once install_windows_packages "$packages_checksum"
-once install_musl_packages "$packages_checksum"
+requirements=$(cat scripts/platforms/packages.txt ffi-tests/python/constraints.txt)
+inputs=$requirements once install_windows_packages
+inputs="$requirements $musl_greenlet" once install_musl_packages
