@@ -9,7 +9,7 @@ import unittest
 from pathlib import Path
 
 from stores import PATIENCE, Sqlite, Thread
-from support import onceflight, python
+from support import onceflight, python, until
 
 # Runs each key that it reads from its input, and prints 1 if it did the work or 0 if it got a replay.
 WORKER = """
@@ -159,8 +159,11 @@ class TwoCopies(Sqlite, unittest.TestCase):
             parent.send_signal(signal.SIGKILL)
             parent.wait(PATIENCE)
             locks = Path("/proc/locks")
-            for file in (self.path, f"{self.path}-shm") if locks.exists() else ():
-                self.assertNotIn(f":{os.stat(file).st_ino} ", locks.read_text())
+            if locks.exists():
+                # The parent's mapping holds a lock, and briefly outlives it if a process monitor is reading
+                # its memory. An inherited lock would remain, because the child runs until its input ends.
+                inodes = [f":{os.stat(file).st_ino} " for file in (self.path, f"{self.path}-shm")]
+                until(lambda: all(inode not in locks.read_text() for inode in inodes), "the release of the locks")
             with self.connect(timeout=0) as connection:
                 self.assertEqual(connection.execute("PRAGMA journal_mode = DELETE").fetchone(), ("delete",))
             parent.stdin.close()
