@@ -161,6 +161,7 @@ static_assert(std::is_base_of_v<Error, WorkFailed> && std::is_constructible_v<Wo
 static_assert(std::is_base_of_v<Ran, Answer> && std::is_base_of_v<Ran, Result<int>>);
 static_assert(std::is_base_of_v<milliseconds, Duration> && Duration() == 0ms && Duration(1h) == 60min);
 static_assert(Duration(std::chrono::hours::max()) == forever);
+static_assert(Duration(1ns) == 1ms);
 static_assert(std::is_same_v<Fallible<int>, std::conditional_t<ONCEFLIGHT_EXCEPTIONS, int, Expected<int>>>);
 
 void expected(Expected<int> it, const Expected<Body> &body, const Error &error)

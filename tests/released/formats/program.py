@@ -22,6 +22,7 @@ PATIENCE = 120
 OUTPUT = r"printf 'out \377\n'; printf 'err\n' >&2; exit ${CODE:-9}"
 ADA, BOB = {"Authorization": "Bearer ada"}, {"Authorization": "Bearer bob"}
 API_KEY = {"X-API-Key": "ada"}
+CART = {"Cookie": "cart=ada"}
 SESSION = ["--caller-cookie", "sid"]
 MISSING_COMMAND = "/no/such/command"
 NOT_FOUND = 127
@@ -160,12 +161,20 @@ def write_orders_with_api_key(store: Sqlite) -> None:
         assert old.order(uuid(6), {**API_KEY, **ADA}) == old.order("11", {**API_KEY, **ADA}) == "201 old"
 
 
+def write_orders_of_guests(store: Sqlite) -> None:
+    with proxy(store, b"old", *SESSION) as old:
+        assert old.order(uuid(7), CART) == old.order("12", CART) == "201 old"
+        assert old.order(uuid(8), {**API_KEY, **CART}) == old.order("13", {**API_KEY, **CART}) == "201 old"
+
+
 def write(release: str) -> None:
     with closing(Sqlite()) as store:
         client_id = write_orders(store)
         write_failed_orders(store)
         if release not in ("d6d4f8b", "5f91736", "182a19c", "82f168f"):
             write_orders_with_api_key(store)
+            if release != "30fc792":
+                write_orders_of_guests(store)
         store.save(f"{release}/proxy", client_id=client_id)
     if release != "d6d4f8b":  # It had no command `run`.
         with closing(Sqlite()) as store:
@@ -253,6 +262,10 @@ class JobsOf30fc792(JobsOf82f168f):
     fixture = "30fc792/jobs"
 
 
+class JobsOf181e1ff(JobsOf82f168f):
+    fixture = "181e1ff/jobs"
+
+
 class Orders(Case):
     fixture, has_notes = "5f91736/proxy", True
 
@@ -314,6 +327,27 @@ class OrdersOf30fc792(Orders):
                 for caller in ({"X-API-Key": "bob"}, {}):
                     self.assertEqual(new.order(key, caller), "201 old")
             self.assertEqual(new.order(uuid(5), {**API_KEY, "Cookie": "sid=bob"}), "409 carried-out")
+
+
+class OrdersOf181e1ff(Orders):
+    """That release marked a response with the request's credential headers, but not with its cookies."""
+
+    fixture = "181e1ff/proxy"
+
+    def test_order_with_an_api_key_is_replayed_to_that_key_alone(self) -> None:
+        with proxy(self.store, b"new") as new:
+            for key in (uuid(5), "10"):
+                self.assertEqual(new.order(key, API_KEY), "201 old")
+                for caller in ({"X-API-Key": "bob"}, {}):
+                    self.assertEqual(new.order(key, caller), "409 carried-out")
+
+    def test_order_of_a_guest_is_replayed(self) -> None:
+        with proxy(self.store, b"new", *SESSION) as new:
+            for key in (uuid(7), "12"):
+                self.assertEqual(new.order(key, CART), "201 old")
+            for key in (uuid(8), "13"):
+                self.assertEqual(new.order(key, {**API_KEY, **CART}), "201 old")
+                self.assertEqual(new.order(key, CART), "409 carried-out")
 
 
 class OrdersOfD6d4f8b(Orders):

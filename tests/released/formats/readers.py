@@ -59,12 +59,14 @@ def write(release: str) -> None:
 
 
 class Readers(unittest.TestCase):
+    fixture = "30fc792/readers"
+
     def setUp(self) -> None:
         logging.disable(logging.ERROR)
         self.addCleanup(logging.disable, logging.NOTSET)
         self.store = Sqlite()
         self.addCleanup(self.store.close)
-        self.store.load("30fc792/readers")
+        self.store.load(self.fixture)
 
     def test_response_is_replayed_only_to_the_user_that_a_decorator_set(self) -> None:
         for partner, expected in [("ada", "201 old"), ("bob", "409")]:
@@ -73,3 +75,7 @@ class Readers(unittest.TestCase):
     def test_guest_is_recognised_without_the_cookie_of_the_load_balancer(self) -> None:
         for cookie, expected in [("sid=first; AWSALB=second", "201 old"), ("sid=other; AWSALB=first", "409")]:
             self.assertEqual(post(self.store, "new", "/guest", GUEST_UUID, cookie=cookie), expected)
+
+
+class ReadersOf181e1ff(Readers):
+    fixture = "181e1ff/readers"
