@@ -47,6 +47,11 @@ def rows_changed(connection: Connection) -> int:
     return 0 if (driver := _sqlite_driver(connection)) is None else int(driver.total_changes)
 
 
+def unwrap_aiosqlite(driver: Any) -> Any:
+    """Returns the synchronous connection within one of aiosqlite, and any other connection unchanged."""
+    return getattr(driver, "_conn", driver)
+
+
 def _sqlite_driver(connection: Connection) -> Any:
     is_open = connection.dialect.name == "sqlite" and not connection.closed and not connection.invalidated
     return connection.connection.driver_connection if is_open else None
@@ -90,6 +95,7 @@ def _is_writing(connection: Connection, database: str) -> bool:
                 await_only(backup)
         except _StopBackup as step:
             return step.args[0] in SQLITE_LOCK_ERRORS
-        except module.OperationalError:  # SQLCipher doesn't support this backup.
+        except (module.OperationalError, TypeError):
+            # SQLCipher doesn't support this backup, and a driver rejects a target from another copy of SQLite.
             pass
     return True  # The check was inconclusive. The connection may be writing, so its transaction must be preserved.
