@@ -8,13 +8,17 @@ from unittest import mock
 
 from django.contrib.auth.models import User
 from django.db import OperationalError, connection, connections, transaction
-from django_api import STYLES, Api, ScopedToken
+from django_api import STYLES, ScopedToken
+from django_isolation import OutdatedUsers, load_user, spend_credit
 
 LOCKING_MODES = ("IMMEDIATE", "EXCLUSIVE")
 
 
-class TransactionModes(Api):
+class TransactionModes(OutdatedUsers):
     """Each test runs on a file with a copy of the test database, which is in memory."""
+
+    protecting_levels = LOCKING_MODES
+    weak_level = None
 
     def setUp(self):
         super().setUp()
@@ -37,6 +41,9 @@ class TransactionModes(Api):
         connection.close()
         options = {"transaction_mode": mode, "timeout": 0, "init_command": "PRAGMA synchronous = OFF"}
         connection.settings_dict.update(OPTIONS=options, ATOMIC_REQUESTS=atomic_requests)
+
+    def use_level(self, level):
+        self.configure(level, atomic_requests=True)
 
     @contextmanager
     def other_writer(self):
@@ -115,9 +122,13 @@ class TransactionModes(Api):
 
         for style, decorator in ("plain", None), ("method", None), ("function", transaction.atomic):
             with self.subTest(style):
-                self.callers.clear()
                 self.configure("IMMEDIATE", atomic_requests=decorator is None)
                 path = self.serve(style, [ScopedToken], decorator=decorator)
                 with connection.execute_wrapper(lock_at_start_of_block):
                     self.assertRaisesRegex(OperationalError, "locked", self.post, path)
-                self.assertEqual(self.post(path).json(), 1)
+                self.assertEqual(self.post(path).status_code, 201)
+
+    def test_a_race_causes_no_second_run_if_the_view_starts_without_the_lock(self):
+        self.configure("IMMEDIATE", atomic_requests=False)
+        self.post(self.prepare(load_user, spend_credit, "method"))
+        self.authenticate.assert_called_once()
