@@ -1,6 +1,7 @@
 """Tests generators with ``background=False``, and the leases of streams."""
 
 import asyncio
+import gc
 import itertools
 import threading
 import unittest
@@ -208,6 +209,22 @@ class Tasks(Sqlite, unittest.IsolatedAsyncioTestCase):
             await other
         self.feed("b", None)
         self.assertEqual([word async for word in stream("k")], ["b"])
+
+    async def test_next_reader_continues_after_the_first_readers_task_has_failed(self):
+        async def fail(items):
+            await items.__anext__()
+            others.append(await self.start_reading(stream("k")))
+            raise ConnectionResetError
+
+        others = []
+        for table in (Table(), self.table()):
+            stream = self.chat(table)
+            self.feed("a", "b", None)
+            await asyncio.gather(fail(stream("k")), return_exceptions=True)
+            self.tasks.clear()
+            await asyncio.sleep(0)  # The loop refers to the result of `gather` until its next iteration.
+            gc.collect()
+            self.assertEqual((await asyncio.wait_for(others.pop(), PATIENCE), self.calls), (["a", "b"], 1))
 
     async def test_refresh_runs_in_the_readers_task(self):
         stream = self.chat(Table(), ttl=LONG, renew_before=LONG)

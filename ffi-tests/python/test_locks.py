@@ -3,6 +3,8 @@
 import asyncio
 import contextlib
 import functools
+import gc
+import itertools
 import threading
 import unittest
 
@@ -26,6 +28,37 @@ class Cases:
                 fences.append(lead.details().fence)
             asyncio.run(enter())
         self.assertEqual((len(fences), fences), (4, sorted(set(fences))))
+
+    def test_failed_task_releases_the_lock_of_its_generator_after_the_cleanup(self):
+        table = self.table()
+        key = self.key()
+        shared_lock = table.aio.one_at_a_time(key)
+
+        async def words(is_shared):
+            async with shared_lock if is_shared else table.aio.one_at_a_time(key) as lead:
+                try:
+                    yield "good"
+                finally:
+                    lead.renew()  # This raises if the lock has been released already.
+
+        async def fail(is_shared, has_cycle):
+            stream = words(is_shared)
+            await stream.__anext__()
+            raise ConnectionResetError(asyncio.current_task() if has_cycle else None)
+
+        async def main(*options):
+            errors = []
+            asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
+            await asyncio.gather(fail(*options), return_exceptions=True)
+            await asyncio.sleep(0)  # The loop refers to the result of `gather` until its next iteration.
+            gc.collect()
+            async with table.aio.one_at_a_time(key, timeout=PATIENCE):
+                await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+            gc.collect()
+            return errors
+
+        for is_shared, has_cycle in itertools.product((False, True), repeat=2):
+            self.assertEqual(asyncio.run(main(is_shared, has_cycle)), [], (is_shared, has_cycle))
 
     def test_renew_reports_a_lost_lock(self):
         table, key = self.table(lease=0.05, heartbeat=False), self.key()
@@ -176,6 +209,18 @@ class Memory(Cases, unittest.TestCase):
         table._core.leading = Interleaved()
         table.begin("k").cancel()
         self.assertEqual(table._core.leading, {})
+
+    def test_block_that_is_dropped_without_an_exit_releases_its_lock(self):
+        table = Table()
+        stack = contextlib.AsyncExitStack()
+
+        async def main():
+            await asyncio.create_task(stack.enter_async_context(table.aio.one_at_a_time("k")))
+            stack.pop_all()
+            async with table.aio.one_at_a_time("k", timeout=PATIENCE) as lead:
+                self.assertFalse(lead.settled)
+
+        asyncio.run(main())
 
     def test_contending_threads_get_no_false_deadlock(self):
         table, count = Table(), [0]
