@@ -5,6 +5,7 @@ import atexit
 import gc
 import itertools
 import queue
+import sys
 import threading
 import unittest
 import weakref
@@ -172,6 +173,18 @@ class Threads(Sqlite, unittest.TestCase):
             self.assertEqual(child.wait(), 0)
         self.assertEqual(list(chat(self.table(), Model("c", None))("tea")), ["a", "b"])
 
+    def test_exit_waits_for_each_stream_after_newer_handlers_and_before_older_ones(self):
+        program = (
+            "import atexit, sys, threading, onceflight; from onceflight._common.streams import Stream\n"
+            "Stream.wait_until_finished = lambda *_: print('stream')\n"
+            "@onceflight.dedupe(onceflight.Table(sys.argv[1]), key=str, scope='chat')\n"
+            "def ask(_): yield 'a'; threading.Event().wait()\n"
+            "for prompt in 'tea', 'milk': atexit.register(print, prompt); next(ask(prompt))"
+        )
+        with python("-c", program, self.url) as child:
+            self.assertEqual(child.stdout.read().split(), ["stream", "milk", "stream", "tea"])
+
+    @unittest.skipIf(sys.version_info >= (3, 14), "this Python frees the slot of a removed handler")
     def test_streams_share_one_exit_handler(self):
         """Each ``atexit.unregister`` scans the slots of all earlier handlers."""
         streams = [chat(table, lambda prompt: (yield prompt)) for table in (Table(), self.table())]

@@ -7,6 +7,7 @@
 | ``call``, ``container_copies`` | protect a result from arguments that change while the work runs |
 | ``fast_path`` | finds a fresh result without calling the library |
 | ``generators``, ``foreground`` | share a generator's items, in the background or on a reader's thread |
+| ``exit_handlers`` | orders the wait for a stream among the program's exit handlers |
 | ``renew``, ``clear`` | implement ``renew`` and ``cache_clear`` |
 | ``protocols`` | declares the static types of decorated functions |
 """
