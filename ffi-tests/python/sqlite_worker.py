@@ -17,7 +17,7 @@ STATEMENTS = {
     "deferred": ["BEGIN", READ, WRITE],
     "immediate": ["BEGIN IMMEDIATE", READ, WRITE],
     "implicit": [READ, WRITE],
-    "reader": [READ],
+    "reader": [READ, f"WITH totals AS ({READ}) SELECT replace(jobs, 0, '') FROM totals", "BEGIN", READ],
 }
 BUSY_TIMEOUT = 60
 

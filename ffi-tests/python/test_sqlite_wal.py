@@ -70,6 +70,7 @@ class Checkpoints(Sqlite, unittest.TestCase):
         checkpointer = sqlite_wal.Checkpointer()
         with mock.patch.object(sqlite_wal, "HAS_WAL_RESET_BUG", True):
             checkpointer.disable_autocheckpoint(self.connection.cursor())
+        checkpointer.note_statement("DELETE FROM payments")
 
         def is_due(seconds):
             with mock.patch.object(sqlite_wal.time, "monotonic", lambda: seconds):
@@ -79,6 +80,22 @@ class Checkpoints(Sqlite, unittest.TestCase):
         self.assertFalse(is_due(1))
         self.write_ten_megabytes()
         self.assertEqual([is_due(seconds) for seconds in (1.9, 2, 2.9, 3)], [False, True, False, True])
+
+    def test_an_inline_checkpoint_is_due_only_once_after_a_write(self):
+        writes = (
+            "BEGIN IMMEDIATE",
+            "replace into payments VALUES (1)",
+            "/* job 7 */ UPDATE payments SET receipt = 1",
+            "WITH old AS (SELECT 1) DELETE FROM payments WHERE receipt IN old",
+        )
+        checkpointer = sqlite_wal.Checkpointer()
+        with mock.patch.multiple(sqlite_wal, HAS_WAL_RESET_BUG=True, INLINE_CHECK_INTERVAL=0, INLINE_MAX_WAL_LEN=0):
+            checkpointer.disable_autocheckpoint(self.connection.cursor())
+            for write in writes:
+                self.assertFalse(checkpointer.claim_inline_checkpoint())
+                checkpointer.note_statement(write)
+                self.assertTrue(checkpointer.claim_inline_checkpoint(), write)
+                checkpointer.checkpoint_inline()
 
 
 class Workers(Sqlite, unittest.TestCase):
