@@ -110,6 +110,7 @@ int32_t onceflight_queue_new(struct onceflight_queue **queue);
 int32_t onceflight_queue_new_blocking(struct onceflight_queue **queue);
 int onceflight_queue_fd(const struct onceflight_queue *queue);
 int32_t onceflight_queue_next(const struct onceflight_queue *queue, uint64_t timeout_ms, struct onceflight_event *event);
+int32_t onceflight_queue_post(const struct onceflight_queue *queue, uint64_t tag);
 int32_t onceflight_queue_leave(const struct onceflight_queue *queue, uint64_t tag);
 void onceflight_queue_free(struct onceflight_queue *queue);
 int32_t onceflight_begin_async(const struct onceflight_table *table, const struct onceflight_request *request, const struct onceflight_queue *queue, uint64_t tag, onceflight_lead *lead, struct onceflight_response **response);
@@ -168,6 +169,7 @@ int32_t onceflight_complete_async(const struct onceflight_table *table, onceflig
 int32_t onceflight_complete_unkept_async(const struct onceflight_table *table, onceflight_lead lead, int32_t status, const struct onceflight_queue *queue, uint64_t tag);
 int32_t onceflight_cancel_async(const struct onceflight_table *table, onceflight_lead lead, const struct onceflight_queue *queue, uint64_t tag);
 int32_t onceflight_abandon_async(const struct onceflight_table *table, onceflight_lead lead, const struct onceflight_queue *queue, uint64_t tag);
+int32_t onceflight_fail_with_async(const struct onceflight_table *table, onceflight_lead lead, int32_t status, const char *data, size_t len, const struct onceflight_queue *queue, uint64_t tag);
 int32_t onceflight_sql(const char *url, const char *statement, char *buffer, size_t *size);
 int32_t onceflight_steps_new(const char *database, const char *operation, struct onceflight_steps **steps);
 int32_t onceflight_steps_put(struct onceflight_steps *steps, const char *name, int32_t kind, int64_t number, const char *data, size_t len);

@@ -359,6 +359,34 @@ static void many_requests_each_get_an_outcome(void)
     onceflight_table_free(table);
 }
 
+static void async_failure_is_shared_but_not_cached(void)
+{
+    enum { FOLLOWERS = 3, SETTLE_TAG = 100 };
+    onceflight_table *table = opened_with(onceflight_options_set_max_response_len, 4, NULL, 0);
+    onceflight_queue *queue = new_queue();
+    const char *key = new_key();
+    onceflight_lead lead = lead_of(table, key);
+    uint64_t i;
+    for (i = 0; i < FOLLOWERS; i++)
+        enqueue_follower(table, key, queue, i, i);
+    EXPECT(ONCEFLIGHT_E_NULL, onceflight_fail_with_async(table, lead, 502, BYTES("down"), NULL, SETTLE_TAG));
+    EXPECT(ONCEFLIGHT_E_TOO_LARGE, onceflight_fail_with_async(table, lead, 502, BYTES("too long"), queue, SETTLE_TAG));
+    EXPECT(in_memory() ? ONCEFLIGHT_OK : ONCEFLIGHT_PENDING,
+           onceflight_fail_with_async(table, lead, 502, BYTES("down"), queue, SETTLE_TAG));
+    for (i = 0; i < (in_memory() ? FOLLOWERS : FOLLOWERS + 1); i++) {
+        onceflight_event event = polled_event(queue);
+        if (event.tag == SETTLE_TAG)
+            EXPECT(ONCEFLIGHT_OK, event.outcome);
+        else
+            REQUIRE(event.outcome == ONCEFLIGHT_SHARED && response_is(event.response, 502, "down"));
+        onceflight_response_free(event.response);
+    }
+    CHECK(is_empty(queue));
+    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead_of(table, key)));
+    onceflight_queue_free(queue);
+    onceflight_table_free(table);
+}
+
 int main(int argc, char **argv)
 {
     REQUIRE(has_url(argc, argv));
@@ -373,5 +401,6 @@ int main(int argc, char **argv)
     RUN(freed_queue_promotes_next_follower);
     RUN(freed_table_ends_pending_waits);
     RUN(many_requests_each_get_an_outcome);
+    RUN(async_failure_is_shared_but_not_cached);
     return check_done("durable_queue");
 }

@@ -413,6 +413,23 @@ static void every_wait_ends_in_exactly_one_event(void)
     onceflight_table_free(table);
 }
 
+static void posted_events_arrive_in_order(void)
+{
+    onceflight_queue *queue = new_queue();
+    onceflight_event event = ONCEFLIGHT_EVENT_INIT;
+    EXPECT(ONCEFLIGHT_E_NULL, onceflight_queue_post(NULL, 1));
+    EXPECT(ONCEFLIGHT_OK, onceflight_queue_post(queue, 9));
+    EXPECT(ONCEFLIGHT_OK, onceflight_queue_post(queue, 5));
+    EXPECT(ONCEFLIGHT_OK, onceflight_queue_post(queue, 2));
+    EXPECT(ONCEFLIGHT_OK, onceflight_queue_leave(queue, 5));
+    CHECK(readable(onceflight_queue_fd(queue), HANG_SECONDS * 1000));
+    EXPECT(ONCEFLIGHT_OK, onceflight_queue_next(queue, 0, &event));
+    CHECK(event.tag == 9 && event.outcome == ONCEFLIGHT_OK && event.lead == 0 && event.response == NULL);
+    EXPECT(ONCEFLIGHT_OK, onceflight_queue_next(queue, 0, &event));
+    CHECK(event.tag == 2 && is_empty(queue));
+    onceflight_queue_free(queue);
+}
+
 int main(void)
 {
     RUN(known_outcome_is_returned_immediately);
@@ -432,5 +449,6 @@ int main(void)
     RUN(timed_out_recovery_releases_followers_under_hold);
     RUN(event_goes_to_one_reader);
     RUN(every_wait_ends_in_exactly_one_event);
+    RUN(posted_events_arrive_in_order);
     return check_done("queue");
 }
