@@ -33,7 +33,7 @@ static="$libraries/libonceflight.a $(cat "$root/packaging/static-libs")"
 shared="-L$work -lonceflight -Wl,-rpath,$work -lpthread"
 c_tests="basics objects cache limits http_limits misuse lifetime queue keys sessions sessions_handle forked"
 cpp_tests="raii cache panics sessions_raii exit_waits"
-durable_tests="c/durable c/durable_leases c/durable_queue cpp/durable_raii c/durable_processes"
+durable_tests="c/durable c/durable_leases c/durable_queue cpp/durable_raii cpp/dispatcher cpp/asio c/durable_processes"
 urls="memory: sqlite:$work/durable.db" more_urls=
 linkage=static # This applies to the store tests and to the client of the examples.
 faults= # The injected faults, each with the text that the checker must print.
@@ -116,16 +116,24 @@ skip() {
     for test in "${@:2}"; do
         echo "SKIPPED $test: $1"
         c_tests=${c_tests/ $test} cpp_tests=${cpp_tests/ $test} durable_tests=${durable_tests/ c\/$test}
+        durable_tests=${durable_tests/ cpp\/$test}
         skipped=$((skipped + 1))
     done
 }
 case $mode in
-thread | user-thread | arm64) skip "the child of a multi-threaded process cannot start threads here" forked durable_processes ;;
+thread | user-thread | arm64)
+    skip "the child of a multi-threaded process cannot start threads here" forked durable_processes
+    flags+=" -DWITHOUT_FORK"
+    ;;
+# Some C++ tests fork while a dispatcher runs. The child could inherit a lock of ASan's allocator, and it always leaks.
+address | valgrind) flags+=" -DWITHOUT_FORK" ;;
 windows)
     skip "Windows has no fork" forked durable_processes
     skip "Windows terminates the library's threads before it runs exit handlers" exit_waits
+    flags+=" -DWITHOUT_FORK"
     ;;
 esac
+[[ $mode != @(arm64|musl|windows) ]] || skip "Asio is installed only for the host's compiler" asio
 
 # built COMMAND... runs a build command, which counts as a test only if it fails.
 built() {
@@ -177,6 +185,7 @@ durable_programs() {
     for test in $durable_tests; do
         as=c99
         [[ $test != cpp/* ]] || as=c++17
+        [[ $test != cpp/asio ]] || as=c++20
         build $as:$linkage "$here/$test".c* || continue
         for url in $urls; do run "${url%%:*}" "$url"; done
         [[ $mode == all || $test == c/durable_processes ]] || continue
@@ -274,6 +283,7 @@ durable_programs
 if [[ $mode == @(|all|core|musl|windows) ]]; then
     header_example c99 onceflight.h c
     header_example c++17 onceflight.hpp cpp
+    header_example c++17 onceflight-async.hpp cpp
 fi
 if [[ $mode == @(|all) ]]; then
     check "C++14 gets one error" rejects_old_cpp

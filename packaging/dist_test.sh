@@ -86,6 +86,7 @@ for archive in "$dist"/*.tar.gz; do
     check "$target run" runs_once "/opt/$name/bin/onceflight"
     check "$target proxy" inside "/opt/$name/bin/onceflight" proxy --demo-exit
     [[ $target == *-gnu ]] || continue
+    check "$target headers" diff --exclude=tsan.supp include "$root/opt/$name/include"
     check "$target shared library" c_program "/opt/$name" -lonceflight
     # shellcheck disable=SC2046 # Each flag is a separate word.
     check "$target static library" c_program "/opt/$name" -l:libonceflight.a $(cat packaging/static-libs)
@@ -93,6 +94,7 @@ for archive in "$dist"/*.tar.gz; do
     check "$target package" install_package "/dist/$(basename "$dist"/*_"${debian/aarch64/arm64}".deb)"
     check "$target package's notices" lists_crates /usr/share/doc/onceflight hyper ring
     check "$target package's program" runs_once /usr/bin/onceflight
+    check "$target package's headers" ls "$root"/usr/include/onceflight{.hpp,-async.hpp,-asio.hpp}
     check "$target package's library" c_program /usr -lonceflight
     check "$target wheel" install_wheel "/dist/$(basename "$dist"/*manylinux*_"$arch".whl)"
     check "$target wheel's notices" lists_crates "$(cd "$root" && find . -type d -path '*/onceflight/_lib' -printf '/%P')" ring

@@ -28,16 +28,18 @@ API_PAGE = """\
 - [Rust](../api/rust/onceflight/index.html), with all features
 - [C](../api/c/{topics}), and [its conventions](../api/c/onceflight_8h.html#details)
 - [C++](../api/cpp/{topics}), and [its conventions](../api/cpp/onceflight_8hpp.html#details)
+- Asynchronous C++ with [Asio](../api/cpp/group__cpp__asio.html) or [callbacks](../api/cpp/group__cpp__callbacks.html)
 - [Python](../api/python/onceflight.html)
 """
 DOXYFILE = """\
 PROJECT_NAME = onceflight
-INPUT = include/{header}
+INPUT = include
+FILE_PATTERNS = {headers}
 HTML_OUTPUT = "{output}"
-# Without these macros, the C++ header appears empty.
-PREDEFINED = __cplusplus=201703L __cpp_exceptions
+# Without these macros, the C++ headers appear empty.
+PREDEFINED = __cplusplus=201703L __cpp_exceptions ONCEFLIGHT_EXCEPTIONS=1 ONCEFLIGHT_ASIO_NAMESPACE
 EXTRACT_ALL = YES
-EXCLUDE_SYMBOLS = *::detail
+EXCLUDE_SYMBOLS = *::detail *::asio_detail
 JAVADOC_AUTOBRIEF = YES
 GENERATE_LATEX = NO
 GENERATE_TREEVIEW = NO
@@ -84,8 +86,8 @@ def command_reference(program: Path) -> str:
 
 def build_api_references(target: Path, api: Path) -> None:
     shutil.copytree(target / "doc", api / "rust")
-    for language, header in [("c", "onceflight.h"), ("cpp", "onceflight.hpp")]:
-        doxyfile = DOXYFILE.format(header=header, output=api / language)
+    for language, headers in [("c", "onceflight.h"), ("cpp", "*.hpp")]:
+        doxyfile = DOXYFILE.format(headers=headers, output=api / language)
         subprocess.run(["doxygen", "-"], input=doxyfile, text=True, check=True, cwd=ROOT)
     package = {"PYTHONPATH": f"{ROOT}/python", "ONCEFLIGHT_LIBRARY": f"{target}/debug/libonceflight.so"}
     python = target / "site-tools" / "python" / "bin" / "python"

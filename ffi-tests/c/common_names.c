@@ -16,7 +16,8 @@
 #define signals public
 #define slots
 
-/* The C++ header has friends with these names. */
+/* The C++ headers have friends with these names. */
+struct Dispatcher;
 struct Event;
 struct Queue;
 struct Sessions;
@@ -25,6 +26,9 @@ struct Table;
 #include "onceflight.h"
 #ifdef __cplusplus
 #include "onceflight.hpp"
+#if ONCEFLIGHT_EXCEPTIONS
+#include "onceflight-async.hpp"
+#endif
 #endif
 
 void macros_are_still_defined(void)

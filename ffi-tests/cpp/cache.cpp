@@ -281,6 +281,30 @@ void run_accepts_anything_that_converts_to_a_request()
     CHECK(role(std::string("key")) == Role::replayed && role(Request("key").key) == Role::replayed);
 }
 
+void outcome_has_the_result_that_run_shared()
+{
+    const Table table(Options().completed_ttl(1h));
+    const Queue queue(table);
+    const auto token = table.run("token", [] { return Cached(std::string("abc")); });
+    CHECK(queue.begin("token", 1).result<std::string>() == token.share());
+    CHECK(table.begin("token").response().body().empty());
+    EXPECT(ONCEFLIGHT_E_INVALID, thrown([&] { return table.begin("token").result<int>(); }));
+    EXPECT(ONCEFLIGHT_E_INVALID, thrown([&] { return table.begin("vacant").result<std::string>(); }));
+
+    const auto next_result = [&] { return queue.next(forever)->outcome.result<std::string>(); };
+    const auto fail = [&] {
+        CHECK(queue.begin("failing", 2).pending());
+        throw Error(ONCEFLIGHT_E_FORMAT, "from the work");
+    };
+    EXPECT(ONCEFLIGHT_E_FORMAT, thrown([&] { table.run("failing", fail); }));
+    EXPECT(ONCEFLIGHT_E_FORMAT, thrown(next_result));
+
+    const Outcome leader = table.begin("closing");
+    CHECK(queue.begin("closing", 3).pending());
+    table.close();
+    EXPECT(ONCEFLIGHT_E_CLOSED, thrown(next_result));
+}
+
 } // namespace
 
 int main()
@@ -304,5 +328,6 @@ int main()
     RUN(at_most_once_does_not_repeat_an_oversized_result);
     RUN(run_backs_off_from_a_failing_refresh);
     RUN(run_accepts_anything_that_converts_to_a_request);
+    RUN(outcome_has_the_result_that_run_shared);
     return check_done("cache");
 }

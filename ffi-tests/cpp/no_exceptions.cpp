@@ -99,7 +99,9 @@ void leads_and_queues_return_their_errors()
     CHECK(queue->begin("key", 7)->pending() && !queue->next().value());
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, code(first->lead().complete(0, "too long")));
     CHECK(first->lead().details()->attempt == 1 && first->lead().complete_counted(0, "ok").value() == 1);
-    CHECK(queue->next(forever).value()->outcome.response().body() == "ok");
+    const auto event = queue->next(forever).value();
+    CHECK(event->outcome.response().body() == "ok" && *event->outcome.result<std::string>().value() == "ok");
+    EXPECT(ONCEFLIGHT_E_INVALID, code(event->outcome.result<int>()));
     CHECK(!first->lead().cancel());
     CHECK(!table->run("large", [] { return "too long"; })->kept());
     EXPECT(ONCEFLIGHT_OK, code(table->close()));

@@ -22,7 +22,7 @@ unset PKG_CONFIG_PATH LD_LIBRARY_PATH CMAKE_PREFIX_PATH CPATH LIBRARY_PATH
 . "$root/scripts/checks.sh"
 
 is_installed() {
-    test -f "$moved/include/onceflight.h" && test -f "$moved/include/onceflight.hpp" &&
+    ls "$moved"/include/onceflight{.h,.hpp,-async.hpp,-asio.hpp} &&
         cmp "$root/include/tsan.supp" "$moved/share/onceflight/tsan.supp" &&
         test -f "$moved/lib/libonceflight.a" && test ! -L "$moved/lib/libonceflight.so.$version" &&
         test "$(readlink -f "$moved/lib/libonceflight.so")" = "$(readlink -f "$moved/lib/libonceflight.so.$version")" &&

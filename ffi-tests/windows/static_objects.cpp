@@ -14,7 +14,7 @@
 #include <string>
 #include <thread>
 
-#include "onceflight.hpp"
+#include "onceflight-async.hpp"
 
 namespace {
 
@@ -57,6 +57,7 @@ struct Service {
     onceflight::Table expiring{onceflight::Options().completed_ttl(200ms)};
     onceflight::Table lasting{onceflight::Options().completed_ttl(onceflight::forever)};
     onceflight::Outcome unsettled = lasting.begin("unsettled");
+    onceflight::Dispatcher dispatcher;
 
     ~Service()
     {
@@ -79,6 +80,8 @@ struct Service {
 extern "C" __declspec(dllexport) void serve()
 {
     static Service service;
+    const auto unexpected = [](auto) { require(false, "destroying a dispatcher does nothing"); };
+    service.dispatcher.run<void>(service.lasting, "unsettled", unexpected, unexpected, unexpected);
     service.lasting.insert("cached", std::make_unique<Cached>());
     service.expiring.insert("blocking", std::make_unique<Blocking>());
     while (!is_destructor_running)

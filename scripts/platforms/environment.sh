@@ -48,7 +48,7 @@ start_wine() {
 # the commands of adapters, and the last one is that of Python.
 run_scenarios() {
     local adapter python_adapter="$4 $root/tests/contract/adapters/python.py"
-    local -A commands=([rust-threads]="$1 threads" [rust-async]="$1 async" [c]=$2 [cpp]=$3
+    local -A commands=([rust-threads]="$1 threads" [rust-async]="$1 async" [c]=$2 [cpp]=$3 [cpp-dispatcher]="$3 dispatcher"
         [python-threads]="$python_adapter threads" [python-asyncio]="$python_adapter asyncio")
     for adapter in "${!commands[@]}"; do
         check "$adapter" tests/contract/run.py --adapters "$adapter" --command "${commands[$adapter]}"

@@ -27,6 +27,7 @@ CAPABILITIES = {
     "rust-async": {"background", "panic", "evict_by_popularity", "forget_if", "ttl_from", "abort"},
     "c": {"background", "panic", "evict_by_popularity", "forget_if"},
     "cpp": {"evict_by_popularity", "forget_if", "ttl_from"},
+    "cpp-dispatcher": {"evict_by_popularity", "forget_if", "ttl_from"},
     "python-threads": {"background", "panic", "evict_by_popularity", "ttl_from", "renew"},
     "python-asyncio": {"background", "panic", "evict_by_popularity", "ttl_from", "renew", "abort"},
     "python-dedupe": {"background", "panic", "evict_by_popularity", "ttl_from", "renew"},
@@ -79,6 +80,8 @@ def make_targets(arguments: argparse.Namespace, checkout: Path, libraries: Path,
     release = "current" if checkout == ROOT else "previous"
     environment = {"PYTHONPATH": str(checkout / "python"), "ONCEFLIGHT_LIBRARY": str(libraries / "libonceflight.so")}
     for adapter in arguments.adapters:
+        if adapter == "cpp-dispatcher" and not has_dispatcher(checkout):
+            continue
         command = arguments.command or build(adapter, checkout, libraries, Path(scratch, release))
         for store in arguments.stores:
             tags = {release, adapter, adapter.partition("-")[0], "memory" if store == "memory" else "store"}
@@ -87,6 +90,10 @@ def make_targets(arguments: argparse.Namespace, checkout: Path, libraries: Path,
                 tags.discard("ttl_from")
             name = f"{adapter} on {store}" + (" in the previous release" if release == "previous" else "")
             yield Target(name, command, {} if arguments.command else environment, url_of(store), tags)
+
+
+def has_dispatcher(checkout: Path) -> bool:
+    return (checkout / "include/onceflight-async.hpp").exists()
 
 
 def build(adapter: str, checkout: Path, libraries: Path, folder: Path) -> list[str]:
@@ -103,8 +110,12 @@ def build(adapter: str, checkout: Path, libraries: Path, folder: Path) -> list[s
     compiler = ["cc", "-std=c11"] if language == "c" else ["c++", "-std=c++17"]
     source = HERE / f"adapters/{language}.{language}"
     flags = ["-Wall", "-Wextra", "-Werror", "-pthread", f"-I{checkout}/include", f"-Wl,-rpath,{folder}"]
-    subprocess.run([*compiler, *flags, source, libraries / "libonceflight.so", "-o", folder / language], check=True)
-    return [str(folder / language)]
+    if not has_dispatcher(checkout):
+        flags.append("-DWITHOUT_DISPATCHER")
+    program = folder / language
+    if not program.exists():  # Both adapters for C++ are one program.
+        subprocess.run([*compiler, *flags, source, libraries / "libonceflight.so", "-o", program], check=True)
+    return [str(program), mode] if mode else [str(program)]
 
 
 def url_of(store: str) -> str:

@@ -1,5 +1,9 @@
-// The adapter for C++. It executes the driver's commands, which ../README.md describes.
+// The adapter for C++. It executes the driver's commands, which ../README.md describes. With the
+// argument `dispatcher`, it calls Dispatcher::run instead of Table::run.
 #include <onceflight.hpp>
+#ifndef WITHOUT_DISPATCHER
+#include <onceflight-async.hpp>
+#endif
 
 #include <future>
 #include <iostream>
@@ -106,23 +110,62 @@ onceflight::Request request_of(const Command &command)
     return request;
 }
 
-std::string run(const Table &table, const Command &command, std::future<Command> &next)
+// Returns or throws the result of the work that `ending` ends.
+std::string value_of(const Command &ending)
+{
+    if (ending.verb == "fail")
+        throw Failure(ending["value"]);
+    return ending["value"];
+}
+
+onceflight::Cached<std::string> value_with_ttl_of(const Command &ending)
+{
+    const std::string value = value_of(ending);
+    return onceflight::Cached(value).ttl(onceflight::milliseconds(std::stoi(value.substr(value.find('@') + 1))));
+}
+
+std::string run_blocking(const Table &table, const Command &command, std::future<Command> &next)
 {
     const auto work = [&] {
         report(command.id, "works");
-        const Command ending = next.get();
-        if (ending.verb == "fail")
-            throw Failure(ending["value"]);
-        return ending["value"];
-    };
-    const auto work_with_ttl = [&] {
-        const std::string value = work();
-        return onceflight::Cached(value).ttl(onceflight::milliseconds(std::stoi(value.substr(value.find('@') + 1))));
+        return next.get();
     };
     if (values_state_ttl)
-        return *table.run(request_of(command), work_with_ttl);
-    return table.run(request_of(command), work).body();
+        return *table.run(request_of(command), [&] { return value_with_ttl_of(work()); });
+    return table.run(request_of(command), [&] { return value_of(work()); }).body();
 }
+
+#ifndef WITHOUT_DISPATCHER
+// Calls Dispatcher::run with work that ends on another thread, and waits for a handler.
+template <typename T>
+auto dispatch(const Table &table, const Command &command, std::future<Command> &next, T (*produce)(const Command &))
+{
+    static const onceflight::Dispatcher dispatcher;
+    const auto work = [&](onceflight::Promise<T> promise) {
+        report(command.id, "works");
+        std::thread([promise, produce, ending = std::move(next)]() mutable {
+            try {
+                promise.set_value(produce(ending.get()));
+            } catch (const Failure &) {
+                promise.set_exception(std::current_exception());
+            }
+        }).detach();
+    };
+    const auto reply = std::make_shared<std::promise<typename onceflight::Promise<T>::result_type>>();
+    auto future = reply->get_future();
+    dispatcher.run<T>(
+        table, request_of(command), work, [reply](auto result) { reply->set_value(std::move(result)); },
+        [reply](std::exception_ptr error) { reply->set_exception(error); });
+    return future.get();
+}
+
+std::string run_with_dispatcher(const Table &table, const Command &command, std::future<Command> &next)
+{
+    if (values_state_ttl)
+        return *dispatch(table, command, next, value_with_ttl_of);
+    return dispatch(table, command, next, value_of).body();
+}
+#endif
 
 std::string begin(const Table &table, const Command &command, std::future<Command> &next)
 {
@@ -180,15 +223,20 @@ std::string execute(std::shared_ptr<Table> &table, const Command &command)
 
 } // namespace
 
-int main()
+int main([[maybe_unused]] int argc, [[maybe_unused]] char **argv)
 {
+    auto run = run_blocking;
+#ifndef WITHOUT_DISPATCHER
+    if (argc > 1 && argv[1] == std::string("dispatcher"))
+        run = run_with_dispatcher;
+#endif
     std::cin.tie(nullptr); // Otherwise reading would flush the output without its lock.
     std::shared_ptr<Table> table;
     std::map<std::string, std::promise<Command>> endings;
     for (std::string line; std::getline(std::cin, line);) {
         const Command command(line);
         if (command.verb == "run" || command.verb == "begin") {
-            std::thread([table, command, next = endings[command.id].get_future()]() mutable {
+            std::thread([run, table, command, next = endings[command.id].get_future()]() mutable {
                 const auto call = command.verb == "run" ? run : begin;
                 report(command.id, reply_of([&] { return call(*table, command, next); }));
             }).detach();
