@@ -53,6 +53,21 @@ def class_name(kind: type) -> str:
     return stored_name(kind).removeprefix(MAIN)
 
 
+def binding_of(definition: Any) -> tuple[str, str] | None:
+    """Returns the two parts of ``class_name`` in less time, or None if the class or function is not bound to that name.
+
+    The result must not be cached, because a name can be rebound, and Python deletes ``__file__`` when a script ends.
+    """
+    module = definition.__module__
+    qualname = definition.__qualname__
+    if module == "__mp_main__":
+        module = "__main__"
+    # The first lookup is the faster one, but only the second finds a nested class.
+    if getattr(sys.modules.get(module), qualname, None) is definition or _attribute(module, qualname) is definition:
+        return main_script() if module == "__main__" else module, qualname
+    return None
+
+
 def has_name(kind: type) -> bool:
     try:
         return bool(stored_name(kind))
