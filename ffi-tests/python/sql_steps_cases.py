@@ -73,6 +73,21 @@ class Postgres(Case):
             records.create_tables()
         self.assertIn(f"schema {new} hides the one in schema {old}", "".join(logs.output))
 
+    def test_a_migration_drops_nothing_in_a_later_schema(self):
+        records = self.connect_to_server("ONCEFLIGHT_TEST_POSTGRES", "postgresql+psycopg")
+        production = f"shop_{uuid.uuid4().hex}"
+        staging = f'"Staging of {production}"'
+        self.execute(f"CREATE SCHEMA {production}; CREATE SCHEMA {staging}; SET search_path TO {production}")
+        records.create_tables()
+        objects = f"SELECT objid FROM pg_depend WHERE refobjid = to_regnamespace('{production}') ORDER BY objid"
+        before = self.execute(objects)
+        self.execute(f"SET search_path TO {staging}, {production}")
+        records.create_tables()
+        # A repeated migration has to replace the objects of its own schema.
+        self.execute("DROP SEQUENCE onceflight_epochs")
+        records.create_tables()
+        self.assertEqual(self.execute(objects), before)
+
 
 if __name__ == "__main__":
     unittest.main()
