@@ -26,7 +26,11 @@ on_every_store!(@mysql, "mysql":
     forward_jump_expires_leases_and_fences_increase
     forgotten_response_is_not_replayed_at_an_earlier_time
 );
-on_every_store!(@redis, "redis": backward_jump_expires_nothing forward_jump_expires_leases_and_fences_increase);
+on_every_store!(@redis, "redis":
+    backward_jump_expires_nothing
+    forward_jump_expires_leases_and_fences_increase
+    forgotten_response_is_not_replayed_at_an_earlier_time
+);
 on_every_store!(@memcached, "memcached": jumps_have_no_effect);
 
 const HOUR: Duration = Duration::from_secs(3600);

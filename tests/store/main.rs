@@ -70,6 +70,8 @@ mod postgres_transaction;
 #[cfg(feature = "redis")]
 mod redis_records;
 #[cfg(feature = "redis")]
+mod redis_released;
+#[cfg(feature = "redis")]
 mod redis_replicas;
 #[cfg(feature = "redis")]
 mod redis_sentinel;

@@ -10,18 +10,18 @@ use redis::{Commands, Connection};
 use crate::harness::*;
 use crate::redis_servers::Server;
 
-fn operator(world: &World) -> Connection {
+pub fn operator(world: &World) -> Connection {
     redis::Client::open(&*world.url).expect("a URL").get_connection().expect("a connection")
 }
 
-fn name(key: &RecordKey) -> String {
+pub fn name(key: &RecordKey) -> String {
     let id = key.id().to_string();
     format!("onceflight:{{{}}}:{id}", &id[..2])
 }
 
 /// Returns the key of the epoch counter. Records share it, so a test that changes it needs a
 /// dedicated server.
-fn counter(key: &RecordKey) -> String {
+pub fn counter(key: &RecordKey) -> String {
     format!("onceflight:{{{}}}:epoch", &key.id().to_string()[..2])
 }
 

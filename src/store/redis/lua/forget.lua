@@ -18,4 +18,4 @@ if state == 'P' then -- Flag the lead, so that only existing followers get its r
 end
 local left = redis.call('PTTL', KEYS[1])
 redis.call('DEL', KEYS[1])
-return (left < 0 or left > GRACE) and 1 or 0
+return not forgotten and (left < 0 or left > GRACE) and 1 or 0
