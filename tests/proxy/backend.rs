@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -365,18 +366,18 @@ fn pooled_connection_is_reused() {
 }
 
 /// Starts a backend that never closes a connection, and responds with `header` and the connection's
-/// number. Returns its URL, and the numbers of the connections that the proxy closes.
-fn keep_alive_backend(header: &'static str) -> (String, mpsc::Receiver<usize>) {
-    let (report_closed, closed) = mpsc::channel();
+/// number. Returns its URL, and the connections that it accepts.
+fn keep_alive_backend(header: &'static str) -> (String, mpsc::Receiver<TcpStream>) {
+    let (accepted, connections) = mpsc::channel();
     let url = scripted(move |number, mut stream| {
+        let _ = accepted.send(stream.try_clone().unwrap());
         let length = number.to_string().len();
         let head = format!("HTTP/1.1 200 OK\r\n{header}content-length: {length}\r\n\r\n");
         while !read_head(&mut stream).is_empty() {
             write!(stream, "{head}{number}").unwrap();
         }
-        let _ = report_closed.send(number);
     });
-    (url, closed)
+    (url, connections)
 }
 
 /// Sends a POST to a [`keep_alive_backend`], and returns the number of the connection that it used.
@@ -388,7 +389,7 @@ fn connection_of_post(client: &mut Client) -> usize {
 #[test]
 fn occasional_unsafe_requests_accumulate_no_connections() {
     const INTERVAL: Duration = Duration::from_secs(1);
-    let (url, closed) = keep_alive_backend("connection: keep-alive\r\n");
+    let (url, connections) = keep_alive_backend("connection: keep-alive\r\n");
     let proxy = Proxy::start(&["--backend", &url]);
     let mut client = Client::connect(&proxy);
     let began = Instant::now();
@@ -396,7 +397,22 @@ fn occasional_unsafe_requests_accumulate_no_connections() {
         assert!(began.elapsed() < LIMIT, "a POST reuses an old connection");
         thread::sleep(INTERVAL);
     }
-    assert_eq!(closed.recv_timeout(LIMIT), Ok(1), "the second connection replaces the first");
+    // The test must not wait for the close, because the idle timeout would cause it too.
+    let mut first = connections.recv().unwrap();
+    first.set_nonblocking(true).unwrap();
+    assert_eq!(first.read(&mut [0]).ok(), Some(0), "the second connection replaces the first");
+}
+
+#[test]
+fn idle_connection_times_out() {
+    let (url, connections) = keep_alive_backend("connection: keep-alive\r\n");
+    let proxy = Proxy::start(&["--backend", &url]);
+    let mut client = Client::connect(&proxy);
+    assert_eq!(connection_of_post(&mut client), 1);
+    let mut first = connections.recv().unwrap();
+    first.set_read_timeout(Some(LIMIT)).unwrap();
+    assert_eq!(first.read(&mut [0]).ok(), Some(0), "the proxy closes the connection");
+    assert_eq!(connection_of_post(&mut client), 2);
 }
 
 /// Like Go's server, this backend supports keep-alive without announcing it.
