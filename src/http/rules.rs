@@ -113,6 +113,8 @@ pub(crate) struct Rules {
     pub is_verified: bool,
     /// The principal of a caller without credentials.
     pub anonymous_principal: Vec<u8>,
+    /// The name of the proxy's login cookie, in which a trailing `*` matches any suffix.
+    pub login_cookie: Option<String>,
     /// Whether all keys are random. If they are, a key alone identifies its operation, whoever the
     /// caller is.
     pub unique_keys: bool,
@@ -158,6 +160,7 @@ impl Default for Rules {
             legacy_principal: None,
             is_verified: false,
             anonymous_principal: Vec::new(),
+            login_cookie: None,
             unique_keys: false,
             payload: None,
             ignored_fields: Vec::new(),

@@ -153,3 +153,73 @@ fn caller_with_a_new_session_is_checked_too() {
         assert_eq!(order(&proxy, "order-1", &[caller, ("cookie", &cookies)]), expected);
     }
 }
+
+fn order_with_cookies(proxy: &Proxy, key: &str, cookies: &str) -> String {
+    let header = (!cookies.is_empty()).then_some(("cookie", cookies));
+    order(proxy, key, header.as_slice())
+}
+
+#[test]
+fn guest_does_not_get_another_guests_response() {
+    let scratch = Scratch::new();
+    let store = scratch.store();
+    for flags in [&[][..], &["--old-names"], &["--store", &store]] {
+        let backend = shop();
+        let proxy = Proxy::for_backend(&backend, &[&BY_SID, flags].concat());
+        for key in KEYS {
+            let outcomes = ["cart=ada", "cart=bob", "", "cart=ada; _ga=2"]
+                .map(|cookies| order_with_cookies(&proxy, key, cookies));
+            let expected = ["led", "carried-out", "carried-out", "replayed"];
+            assert_eq!(outcomes, expected, "{key} {flags:?}");
+        }
+        assert_eq!(backend.seen(), KEYS.len());
+    }
+}
+
+#[test]
+fn guests_who_share_an_api_key_are_separated_by_their_cookies() {
+    let proxy = Proxy::for_backend(&shop(), &BY_SID);
+    let with_cart = &[ADA, ("cookie", "cart=7")][..];
+    for (key, first, other) in [("1", with_cart, &[ADA][..]), ("2", &[ADA], with_cart)] {
+        let outcomes = [first, other, first].map(|caller| order(&proxy, key, caller));
+        assert_eq!(outcomes, ["led", "carried-out", "replayed"], "{key}");
+    }
+}
+
+#[test]
+fn guest_may_retry_with_the_cookies_that_its_response_left() {
+    let backend = shop();
+    let proxy = Proxy::for_backend(&backend, &BY_SID);
+    let retries = [
+        ("1", "cart=paid", "cart=paid", "replayed"),
+        ("2", "sid=ada", "cart=ada; sid=ada", "replayed"),
+        ("3", "cart=; Max-Age=0", "", "carried-out"),
+    ];
+    for (key, set_cookie, cookies, expected) in retries {
+        assert_eq!(order(&proxy, key, &[("cookie", "cart=ada"), ("x-set", set_cookie)]), "led");
+        assert_eq!(order_with_cookies(&proxy, key, cookies), expected, "{set_cookie}");
+        assert_eq!(order_with_cookies(&proxy, key, "cart=ada"), "replayed", "{set_cookie}");
+    }
+    assert_eq!(backend.seen(), retries.len());
+}
+
+#[test]
+fn guest_may_retry_after_another_page_has_started_its_session() {
+    let proxy = Proxy::for_backend(&shop(), &BY_SID);
+    assert_eq!(order_with_cookies(&proxy, "order-1", "cart=ada"), "led");
+    for (name, expected) in [("bob", "carried-out"), ("ada", "replayed")] {
+        let cart = format!("cart={name}");
+        let session = format!("sid={name}");
+        send(&proxy.url("/cart"), name, &[("cookie", &cart), ("x-set", &session)]);
+        assert_eq!(order_with_cookies(&proxy, "order-1", &format!("{cart}; {session}")), expected);
+    }
+}
+
+/// The guest's mark ignores this cookie of a load balancer, but the reader mark doesn't.
+#[test]
+fn guests_mark_does_not_override_the_reader_mark() {
+    let proxy = Proxy::for_backend(&shop(), &BY_SID);
+    let outcomes = ["SERVERID=1", "SERVERID=2", "SERVERID=1"]
+        .map(|cookies| order_with_cookies(&proxy, UUID, cookies));
+    assert_eq!(outcomes, ["led", "carried-out", "replayed"]);
+}
