@@ -22,6 +22,7 @@ mod credentials;
 mod deployment;
 mod evict_all;
 mod forwarding;
+mod fragments;
 mod hangs;
 mod harness;
 mod http;

@@ -1,7 +1,10 @@
 //! Serves an HTTP/2 connection with hyper. Each request is a task.
 
+mod fragments;
+mod hpack;
+
 use std::convert::Infallible;
-use std::future::poll_fn;
+use std::future::{self, poll_fn};
 use std::mem;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -11,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::select;
-use http::Request;
+use http::{Request, StatusCode};
 use http_body::{Body, SizeHint};
 use hyper::body::Incoming;
 use hyper::server::conn::http2::Builder;
@@ -19,10 +22,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::time::sleep;
 
+use self::fragments::{MARKER, MAX_FRAME_SIZE, MarkFragments};
 use super::connections::{ConnectionSlot, RequestGuard};
 use super::upload::{Upload, UploadSource};
-use super::{Handler, KEEP_ALIVE_TIMEOUT, Reply};
-use crate::http1::RawConnection;
+use super::{Handler, KEEP_ALIVE_TIMEOUT, Reply, text};
+use crate::http1::{FRAGMENT_IN_WRITE, RawConnection};
 use crate::net::{BoxError, FramePoll, IdleTimer};
 
 /// The maximum size of a head that hyper reads. This exceeds the proxy's limit for a request, which
@@ -58,7 +62,7 @@ pub async fn serve(
         client.begin_request(request.version());
         let serving = RequestGuard(Arc::clone(slot));
         let response_progress = Arc::<AtomicBool>::default();
-        let request = request.map(|body| {
+        let mut request = request.map(|body| {
             if body.is_end_stream() {
                 return Bytes::new().into();
             }
@@ -67,7 +71,13 @@ pub async fn serve(
                 idle_timeout,
             )
         });
-        let future = Arc::clone(&handler).respond(client, request);
+        let has_fragment = request.headers_mut().remove(MARKER).is_some();
+        let future = if has_fragment && !request.method().is_safe() {
+            let why = format!("invalid request: {FRAGMENT_IN_WRITE}");
+            Box::pin(future::ready(text(StatusCode::BAD_REQUEST, why)))
+        } else {
+            Arc::clone(&handler).respond(client, request)
+        };
         let reply =
             |body| Http2Reply { body, has_started: false, error: None, response_progress, serving };
         async move { Ok::<_, Infallible>(future.await.map(reply)) }
@@ -76,11 +86,14 @@ pub async fn serve(
     http2
         .timer(TokioTimer::new())
         .keep_alive_interval(idle_timeout)
+        .max_frame_size(MAX_FRAME_SIZE)
         .max_header_list_size(MAX_HEAD_READ)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_send_buf_size(MAX_UNSENT);
-    let mut connection = pin!(http2.serve_connection(TokioIo::new(connection.open()), service));
+    let writer = connection.stream.clone();
+    let stream = tokio::io::join(MarkFragments::new(connection.open()), writer);
+    let mut connection = pin!(http2.serve_connection(TokioIo::new(stream), service));
     let (mut activity, mut idleness, mut is_closing) = (0, IdleTimer::default(), false);
     let serving = poll_fn(|cx| {
         client.task.register(cx.waker());
