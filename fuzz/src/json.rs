@@ -12,7 +12,7 @@ use libfuzzer_sys::fuzz_target;
 use serde_json::Value;
 
 fuzz_target!(|text: &str| {
-    let canonical = json::text(text).map(|bytes| String::from_utf8(bytes).expect("UTF-8"));
+    let canonical = json::canonicalize(text).map(|bytes| String::from_utf8(bytes).expect("UTF-8"));
     // `serde_json` reserves this member name for its own numbers.
     if canonical.as_deref().unwrap_or(text).contains("$serde_json") {
         return;
@@ -25,7 +25,7 @@ fuzz_target!(|text: &str| {
         }
     };
     let respelled = serde_json::to_string_pretty(&value).expect("JSON");
-    let expected = json::text(&respelled);
+    let expected = json::canonicalize(&respelled);
     // Valid JSON is rejected only for a duplicate name, which respelling removes, or a long exponent.
     assert!(expected.is_some() || has_long_exponent(&value), "rejected: {respelled}");
     let Some(canonical) = canonical else { return };

@@ -22,7 +22,7 @@ const MAX_ZEROS: usize = 9;
 
 /// Returns the canonical text, or `None` if the input is invalid, has a duplicate member name, or
 /// is nested too deeply.
-pub(super) fn text(body: &str) -> Option<Vec<u8>> {
+pub(super) fn canonicalize(body: &str) -> Option<Vec<u8>> {
     if body.len() > MAX_LEN {
         return None;
     }
@@ -88,7 +88,7 @@ impl Reader<'_> {
                     self.string()?;
                 }
                 b'{' => {
-                    let first = u32(self.members.len());
+                    let first = offset(self.members.len());
                     match self.next()? {
                         b'"' => {
                             outer.push(open);
@@ -192,15 +192,15 @@ impl Reader<'_> {
     fn record_rewritten(&mut self, start: usize) {
         let (start, end) = (self.body.len() + start, self.body.len() + self.rewritten.len());
         match self.segments[self.closed_segments..].last_mut() {
-            Some(last) if last.end == u32(start) => last.end = u32(end),
+            Some(last) if last.end == offset(start) => last.end = offset(end),
             _ => self.segment(start, end),
         }
     }
 
     #[inline(always)]
     fn segment(&mut self, start: usize, end: usize) {
-        let next = u32(self.segments.len() + 1);
-        self.segments.push(Segment { start: u32(start), end: u32(end), next, comma: false });
+        let next = offset(self.segments.len() + 1);
+        self.segments.push(Segment { start: offset(start), end: offset(end), next, comma: false });
     }
 
     /// Ends a segment at the start or end of a member.
@@ -222,12 +222,12 @@ impl Reader<'_> {
     fn name(&mut self) -> Option<()> {
         self.close_segment(self.at - 1);
         self.from = self.at - 1;
-        let first = u32(self.closed_segments);
+        let first = offset(self.closed_segments);
         let (start, end) = self.string()?;
         if self.next()? != b':' {
             return None;
         }
-        let (start, end) = (u32(start), u32(end));
+        let (start, end) = (offset(start), offset(end));
         let head = head(name_from(self.body, &self.rewritten, start), end - start);
         self.members.push(Member { head, name: (start, end), first, last: 0 });
         Some(())
@@ -313,12 +313,12 @@ fn sort(
     segments: &mut [Segment],
 ) -> Option<()> {
     let order = |a: &Member, b: &Member| {
-        let name = |it: &Member| bytes(body, rewritten, it.name.0, it.name.1);
+        let name = |it: &Member| slice(body, rewritten, it.name.0, it.name.1);
         a.head.cmp(&b.head).then_with(|| name(a).cmp(name(b)))
     };
     // Each member ends where the next one begins.
     let before = members[0].first as usize - 1;
-    let after = u32(segments.len());
+    let after = offset(segments.len());
     let mut end = after;
     for member in members.iter_mut().rev() {
         member.last = end - 1;
@@ -347,7 +347,7 @@ fn join_segments(body: &[u8], rewritten: &[u8], segments: &[Segment]) -> Vec<u8>
         let short = body.get(from..).and_then(|from| from.first_chunk::<SHORT>());
         match (short, text[end..].first_chunk_mut::<SHORT>()) {
             (Some(from), Some(to)) if length <= SHORT => *to = *from,
-            _ => text[end..end + length].copy_from_slice(bytes(
+            _ => text[end..end + length].copy_from_slice(slice(
                 body,
                 rewritten,
                 segment.start,
@@ -365,12 +365,12 @@ fn join_segments(body: &[u8], rewritten: &[u8], segments: &[Segment]) -> Vec<u8>
 
 // `MAX_LEN` keeps all offsets within 32 bits.
 #[allow(clippy::cast_possible_truncation)]
-fn u32(offset: usize) -> u32 {
-    offset as u32
+fn offset(index: usize) -> u32 {
+    index as u32
 }
 
 #[inline]
-fn bytes<'a>(body: &'a [u8], rewritten: &'a [u8], start: u32, end: u32) -> &'a [u8] {
+fn slice<'a>(body: &'a [u8], rewritten: &'a [u8], start: u32, end: u32) -> &'a [u8] {
     let (start, end) = (start as usize, end as usize);
     match start.checked_sub(body.len()) {
         Some(start) => &rewritten[start..end - body.len()],

@@ -70,7 +70,7 @@ fn write_canonical(
 ) -> Option<()> {
     let mut write_json = |json| _ = to.field("json").field(ignored.members(json));
     match Kind::of(content_type) {
-        Kind::Json => write_json(json::text(&text(content_type, body)?)?),
+        Kind::Json => write_json(json::canonicalize(&text(content_type, body)?)?),
         Kind::Text => write_json(undeclared_json(content_type, body)?),
         Kind::Form => match form::encoded(body, ignored) {
             Some(fields) => fields::write(to, "form", &fields),
@@ -125,7 +125,7 @@ fn inner_parts<'p, 'b>(parts: &'p [&'b [u8]]) -> &'p [&'b [u8]] {
 fn undeclared_json(content_type: &[u8], body: &[u8]) -> Option<Vec<u8>> {
     let text = text(content_type, body)?;
     let is_json = text.trim_ascii_start().starts_with(['{', '[']);
-    is_json.then(|| json::text(&text)).flatten()
+    is_json.then(|| json::canonicalize(&text)).flatten()
 }
 
 /// Decodes a UTF-8 or UTF-16 body. Returns `None` for another encoding or invalid data.

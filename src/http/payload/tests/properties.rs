@@ -99,7 +99,7 @@ fn json_fingerprints_are_equal_exactly_for_equal_values() {
         let (text, other_text) = (one.write(&mut random), other.write(&mut random));
         assert_eq!(of(JSON, &text) == of(JSON, &other_text), one == other, "{text}\n{other_text}");
         assert_eq!(of(JSON, &text), of(JSON, one.write(&mut random)), "{text}");
-        assert!(json::text(&text).is_some(), "{text}");
+        assert!(json::canonicalize(&text).is_some(), "{text}");
         same += u32::from(one == other);
     }
     assert!(same > 100, "{same}");
