@@ -18,7 +18,7 @@ const ANSWERS: [&str; 2] = [
     r#"{"src":"n1","dest":"c1","body":{"type":"write_ok","in_reply_to":2,"msg_id":1}}"#,
 ];
 
-/// Returns the node after it has processed the printed sample, which has no final newline.
+/// Returns the node after it has processed two Maelstrom messages without a final newline.
 fn started() -> Node {
     static NODE: LazyLock<PathBuf> = LazyLock::new(|| example!("maelstrom_kv"));
     let mut node = Node::start(&NODE, &[]);
@@ -48,7 +48,7 @@ fn read() -> Value {
 }
 
 #[test]
-fn the_sample_is_answered_as_printed() {
+fn maelstrom_init_and_write_are_answered() {
     started().end();
 }
 

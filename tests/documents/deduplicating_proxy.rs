@@ -8,10 +8,13 @@ use hyper::Request;
 use serde_json::json;
 use test_support::example;
 
-use crate::harness::{Backend, Proxy, Reply, get, join_all, roles, send_request, spawn_clients};
+use crate::harness::{
+    Backend, Proxy, Reply, Steps, get, join_all, roles, send_request, spawn_clients,
+};
 use crate::process::Node;
 
-const SAMPLE: &str = r#"{
+/// The first message of Maelstrom's protocol. The node must accept it on several lines too.
+const INIT: &str = r#"{
 "src": "c0",
 "dest": "n1",
 "body": {
@@ -23,7 +26,7 @@ const SAMPLE: &str = r#"{
 ]
 }
 }"#;
-const ANSWER: &str =
+const INIT_OK: &str =
     r#"{"src":"n1","dest":"c0","body":{"type":"init_ok","in_reply_to":1,"msg_id":0}}"#;
 
 const COALESCE: [&str; 2] = ["--coalesce", "get,head,post"];
@@ -31,8 +34,8 @@ const COALESCE: [&str; 2] = ["--coalesce", "get,head,post"];
 fn started() -> Node {
     static NODE: LazyLock<PathBuf> = LazyLock::new(|| example!("maelstrom_dedup"));
     let mut node = Node::start(&NODE, &[]);
-    node.stdin().write_all(SAMPLE.as_bytes()).unwrap();
-    assert_eq!(node.line(), ANSWER);
+    node.stdin().write_all(INIT.as_bytes()).unwrap();
+    assert_eq!(node.line(), INIT_OK);
     node
 }
 
@@ -41,7 +44,7 @@ fn post(url: &str, body: &'static str) -> Reply {
 }
 
 #[test]
-fn the_sample_is_answered_as_printed() {
+fn maelstrom_init_is_answered() {
     started().end();
 }
 
@@ -67,9 +70,9 @@ fn the_key_is_method_url_and_body() {
         _ => post(&d, "1"),
     });
     // GETs don't join over a POST that has succeeded. None does before the backend is released.
-    assert_eq!(proxy.steps(6), (3, 3, 0, 0));
+    assert_eq!(proxy.steps(6), Steps { leads: 3, waits: 3, replays: 0, alone: 0 });
     clients.extend(spawn_clients(4, move |number| get(if number < 2 { &a } else { &b })));
-    assert_eq!(proxy.steps(4), (2, 2, 0, 0));
+    assert_eq!(proxy.steps(4), Steps { leads: 2, waits: 2, replays: 0, alone: 0 });
     backend.release();
     let replies = join_all(clients);
     for pair in replies.chunks(2) {
@@ -84,7 +87,7 @@ fn a_request_whose_key_is_in_flight_waits_and_gets_the_same_response() {
     let proxy = Proxy::for_backend(&backend, &COALESCE);
     let url = proxy.url("/hot");
     let clients = spawn_clients(32, move |_| post(&url, "one order"));
-    assert_eq!(proxy.steps(32), (1, 31, 0, 0));
+    assert_eq!(proxy.steps(32), Steps { leads: 1, waits: 31, replays: 0, alone: 0 });
     backend.wait_for(1);
     assert_eq!(backend.seen(), 1);
     backend.release();
@@ -117,7 +120,7 @@ fn headers_that_affect_the_response_prevent_coalescing() {
         let language = ["de", "en"][number % 2];
         send_request(Request::get(&url).header("accept-language", language).body(()).unwrap())
     });
-    assert_eq!(proxy.steps(4), (2, 2, 0, 0));
+    assert_eq!(proxy.steps(4), Steps { leads: 2, waits: 2, replays: 0, alone: 0 });
     backend.release();
     join_all(clients);
     assert_eq!(backend.seen(), 2);

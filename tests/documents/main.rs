@@ -1,5 +1,5 @@
-//! Tests the documented default behaviour from a user's point of view. Each module runs its sample
-//! exactly as printed, and then checks each statement.
+//! Tests the documented default behaviour from a user's point of view. Each module covers one use
+//! of the library, with a test for each of its rules.
 
 #[path = "../proxy/harness.rs"]
 #[allow(dead_code, reason = "shared with the tests of the proxy")]

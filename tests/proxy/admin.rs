@@ -2,7 +2,7 @@
 
 use hyper::StatusCode;
 
-use crate::harness::{Backend, DeadBackend, Proxy, get, join_all, spawn_clients};
+use crate::harness::{Backend, DeadBackend, Proxy, Steps, get, join_all, spawn_clients};
 use crate::idempotency::pay;
 use crate::server::text;
 
@@ -21,7 +21,7 @@ fn metrics_count_requests_by_role() {
     let proxy = Proxy::for_backend(&backend, &["--admin", "127.0.0.1:0", "--window-ms", "600000"]);
     let url = proxy.url("/");
     let clients = spawn_clients(5, move |_| get(&url));
-    assert_eq!(proxy.steps(5), (1, 4, 0, 0));
+    assert_eq!(proxy.steps(5), Steps { leads: 1, waits: 4, replays: 0, alone: 0 });
     assert_eq!(metric(&proxy, "onceflight_in_flight{kind=\"coalesced\"}"), 1);
     assert_eq!(metric(&proxy, "onceflight_waiting{kind=\"coalesced\"}"), 4);
     assert_eq!(metric(&proxy, "onceflight_connections"), 5);

@@ -4,7 +4,9 @@ use std::fs;
 
 use hyper::{Request, Response};
 
-use crate::harness::{Backend, Proxy, Scratch, get, join_all, run, send_request, spawn_clients};
+use crate::harness::{
+    Backend, Proxy, Scratch, Steps, get, join_all, run, send_request, spawn_clients,
+};
 
 const OBSERVE: [&str; 3] = ["--observe", "--admin", "127.0.0.1:0"];
 
@@ -85,7 +87,7 @@ fn advice_names_irrelevant_differences_and_works() {
     let visitors = spawn_clients(6, move |it| {
         send_request(Request::get(&url).header("cookie", format!("visits={it}")).body(()).unwrap())
     });
-    assert_eq!(proxy.steps(6), (1, 5, 0, 0));
+    assert_eq!(proxy.steps(6), Steps { leads: 1, waits: 5, replays: 0, alone: 0 });
     shop.release();
     join_all(visitors);
     assert_eq!(shop.seen(), before + 1);

@@ -11,7 +11,7 @@ use hyper::{Request, Response, StatusCode};
 use parking_lot::Mutex;
 
 use crate::harness::{
-    Backend, DeadBackend, LIMIT, Proxy, get, join_all, read_head, scripted, send_request,
+    Backend, DeadBackend, LIMIT, Proxy, Steps, get, join_all, read_head, scripted, send_request,
     spawn_clients,
 };
 use crate::raw::Client;
@@ -144,7 +144,7 @@ fn oversized_response_is_delivered_but_not_shared() {
     let proxy = Proxy::for_backend(&backend, &["--max-body", "1000", "--window-ms", "600000"]);
     let url = proxy.url("/");
     let clients = spawn_clients(3, move |_| get(&url));
-    assert_eq!(proxy.steps(3), (1, 2, 0, 0));
+    assert_eq!(proxy.steps(3), Steps { leads: 1, waits: 2, replays: 0, alone: 0 });
     // After the leader's response, both followers are forwarded concurrently.
     backend.release_first(1);
     backend.wait_for(3);

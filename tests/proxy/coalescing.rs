@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use hyper::{Request, StatusCode};
 
 use crate::harness::{
-    Backend, Proxy, get, join_all, read_head, scripted, send_request, spawn_clients,
+    Backend, Proxy, Steps, get, join_all, read_head, scripted, send_request, spawn_clients,
 };
 use crate::raw::Client;
 use crate::server::text;
@@ -16,11 +16,15 @@ use crate::server::text;
 fn coalesce_flag_enables_other_methods_in_any_spelling() {
     let order = |url: &str| send_request(Request::post(url).body("tea").unwrap());
     for (flags, steps, seen) in [
-        (&[][..], (0, 0, 0, 4), 4),
-        (&["--coalesce", "POST"], (1, 3, 0, 0), 1),
-        (&["--coalesce", "Get, head ,post"], (1, 3, 0, 0), 1),
-        (&["--coalesce", "get,", "head,", "post"], (1, 3, 0, 0), 1),
-        (&["--coalesce=put,delete"], (0, 0, 0, 4), 4),
+        (&[][..], Steps { leads: 0, waits: 0, replays: 0, alone: 4 }, 4),
+        (&["--coalesce", "POST"], Steps { leads: 1, waits: 3, replays: 0, alone: 0 }, 1),
+        (&["--coalesce", "Get, head ,post"], Steps { leads: 1, waits: 3, replays: 0, alone: 0 }, 1),
+        (
+            &["--coalesce", "get,", "head,", "post"],
+            Steps { leads: 1, waits: 3, replays: 0, alone: 0 },
+            1,
+        ),
+        (&["--coalesce=put,delete"], Steps { leads: 0, waits: 0, replays: 0, alone: 4 }, 4),
     ] {
         let backend = Backend::held();
         let proxy = Proxy::for_backend(&backend, flags);
@@ -45,7 +49,7 @@ fn a_thousand_at_once_cause_one_execution() {
     for client in &mut clients {
         client.send(get);
     }
-    assert_eq!(proxy.steps(1000), (1, 999, 0, 0));
+    assert_eq!(proxy.steps(1000), Steps { leads: 1, waits: 999, replays: 0, alone: 0 });
     backend.release();
     let answer = "1: GET /report \n";
     assert!(clients.iter_mut().all(|client| client.response().ends_with(answer)));
@@ -65,9 +69,15 @@ fn a_thousand_at_once_cause_one_execution() {
 #[test]
 fn counted_client_address_prevents_coalescing() {
     for (flags, steps) in [
-        (&[][..], (1, 2, 0, 0)),
-        (&["--count-header", "X-Forwarded-For"], (2, 1, 0, 0)),
-        (&["--forwarded", "--count-header", "forwarded"], (2, 1, 0, 0)),
+        (&[][..], Steps { leads: 1, waits: 2, replays: 0, alone: 0 }),
+        (
+            &["--count-header", "X-Forwarded-For"],
+            Steps { leads: 2, waits: 1, replays: 0, alone: 0 },
+        ),
+        (
+            &["--forwarded", "--count-header", "forwarded"],
+            Steps { leads: 2, waits: 1, replays: 0, alone: 0 },
+        ),
     ] {
         let backend = Backend::held();
         let proxy = Proxy::for_backend(&backend, flags);
@@ -89,7 +99,7 @@ fn follower_is_forwarded_after_its_wait_timeout() {
     let clients = spawn_clients(2, move |_| get(&url));
     // The follower times out while the backend is held, and is then forwarded too.
     backend.wait_for(2);
-    assert_eq!(proxy.steps(3), (2, 1, 0, 0));
+    assert_eq!(proxy.steps(3), Steps { leads: 2, waits: 1, replays: 0, alone: 0 });
     backend.release_first(1);
     assert!(join_all(clients).iter().all(|reply| reply.header("x-number") == "1"));
 }
@@ -119,7 +129,7 @@ fn a_5xx_is_shared_with_followers_and_not_cached() {
     let proxy = Proxy::for_backend(&backend, &["--window-ms", "600000"]);
     let url = proxy.url("/");
     let clients = spawn_clients(4, move |_| get(&url));
-    assert_eq!(proxy.steps(4), (1, 3, 0, 0));
+    assert_eq!(proxy.steps(4), Steps { leads: 1, waits: 3, replays: 0, alone: 0 });
     backend.release();
     assert!(join_all(clients).iter().all(|reply| reply.status == 500));
     assert_eq!(backend.seen(), 1);
@@ -208,7 +218,7 @@ fn an_ignored_header_counts_if_the_response_varies_on_it() {
         let clients = spawn_clients(2, move |it| {
             send_request(Request::get(&url).header("x-colour", it).body(()).unwrap())
         });
-        assert_eq!(proxy.steps(2), (1, 1, 0, 0));
+        assert_eq!(proxy.steps(2), Steps { leads: 1, waits: 1, replays: 0, alone: 0 });
         backend.release();
         join_all(clients);
         assert_eq!(backend.seen(), reached, "{vary}");

@@ -12,7 +12,7 @@ use hyper::StatusCode;
 use test_support::authority::Authority;
 
 use crate::admin::metric;
-use crate::harness::{Backend, LIMIT, Proxy, Scratch, get, read_head, scripted};
+use crate::harness::{Backend, LIMIT, Proxy, Scratch, Steps, get, read_head, scripted};
 use crate::idempotency::pay;
 use crate::raw::Client;
 use crate::server::text;
@@ -70,16 +70,16 @@ fn clients_that_become_idle_are_evicted_at_the_descriptor_limit() {
         client
     });
     backend.hold();
-    assert_eq!(proxy.steps(2), (2, 0, 0, 0));
+    assert_eq!(proxy.steps(2), Steps { leads: 2, waits: 0, replays: 0, alone: 0 });
     let mut others: Vec<_> = (0..94).map(|_| Client::connect(&proxy)).collect();
     for client in &mut others {
         send_request(client, "/soon");
     }
-    assert_eq!(proxy.steps(94), (1, 93, 0, 0));
+    assert_eq!(proxy.steps(94), Steps { leads: 1, waits: 93, replays: 0, alone: 0 });
     backend.wait_for(3);
     // The oldest clients, which would be evicted first, stay busy for the rest of the test.
     first.iter_mut().zip(["/late", "/later"]).for_each(|(client, path)| send_request(client, path));
-    assert_eq!(proxy.steps(2), (2, 0, 0, 0));
+    assert_eq!(proxy.steps(2), Steps { leads: 2, waits: 0, replays: 0, alone: 0 });
     let mut one_more = Client::connect(&proxy);
     send_request(&mut one_more, "/more");
     proxy.wait_for(|line| line.contains("96 clients are connected"));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hyper::{Request, Response, StatusCode};
 
-use crate::harness::{Backend, LIMIT, Proxy, read_head, scripted, send_request};
+use crate::harness::{Backend, LIMIT, Proxy, Steps, read_head, scripted, send_request};
 use crate::raw::Client;
 use crate::server::text;
 
@@ -339,7 +339,7 @@ fn last_client_disconnect_reaches_the_backend() {
     for (client, path) in clients.iter_mut().zip(["/silent", "/silent", "/endless"]) {
         client.send(format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n"));
     }
-    assert_eq!(proxy.steps(3), (2, 1, 0, 0));
+    assert_eq!(proxy.steps(3), Steps { leads: 2, waits: 1, replays: 0, alone: 0 });
     let [stays, leaves, mut endless] = clients;
     assert_eq!(endless.read_bytes(12), "HTTP/1.1 200");
     drop(leaves);

@@ -252,11 +252,16 @@ impl Proxy {
         }
     }
 
-    /// Reads `count` steps, and returns how many lead, wait, replay and bypass.
-    pub fn steps(&self, count: usize) -> (usize, usize, usize, usize) {
+    /// Reads `count` steps, and counts them by kind.
+    pub fn steps(&self, count: usize) -> Steps {
         let lines: Vec<_> = (0..count).map(|_| self.step()).collect();
         let of = |step| lines.iter().filter(|line| line.starts_with(step)).count();
-        (of("Leads "), of("Waits "), of("Replays "), of("Alone "))
+        Steps {
+            leads: of("Leads "),
+            waits: of("Waits "),
+            replays: of("Replays "),
+            alone: of("Alone "),
+        }
     }
 
     /// Waits until `count` requests with a key have queried the store.
@@ -432,4 +437,13 @@ pub fn join_all(clients: Vec<JoinHandle<Reply>>) -> Vec<Reply> {
 
 pub fn roles(replies: &[Reply], role: &str) -> usize {
     replies.iter().filter(|reply| reply.role() == role).count()
+}
+
+/// How many requests the coalescing layer has handled in each way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Steps {
+    pub leads: usize,
+    pub waits: usize,
+    pub replays: usize,
+    pub alone: usize,
 }

@@ -8,7 +8,7 @@ use std::sync::mpsc;
 
 use parking_lot::Mutex;
 
-use crate::harness::{LIMIT, Proxy, read_head, scripted};
+use crate::harness::{LIMIT, Proxy, Steps, read_head, scripted};
 use crate::raw::Client;
 
 const HINT: &str = "HTTP/1.1 103 Early Hints\r\nlink: </style.css>\r\n\r\n";
@@ -65,7 +65,7 @@ fn interim_response_goes_only_to_the_leader() {
     assert_eq!(first.send(request("GET /")).read_bytes(HINT.len()), HINT);
     let mut joined = Client::connect(&proxy);
     joined.send(request("GET /"));
-    assert_eq!(proxy.steps(2), (1, 1, 0, 0));
+    assert_eq!(proxy.steps(2), Steps { leads: 1, waits: 1, replays: 0, alone: 0 });
     resume.send(()).unwrap();
     let reply_text = joined.read_to_end();
     assert!(

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::admin::metric;
 use crate::harness::{
-    Backend, LIMIT, Proxy, get, join_all, roles, send_request, spawn_clients, wait_until,
+    Backend, LIMIT, Proxy, Steps, get, join_all, roles, send_request, spawn_clients, wait_until,
 };
 use crate::idempotency::{HOST, pay, problem};
 use crate::raw::Client;
@@ -98,7 +98,7 @@ fn followers_of_an_unbuffered_response_are_forwarded() {
     let _upload = stalled_upload(&proxy, MB);
     let url = proxy.url("/held?800000");
     let clients = spawn_clients(3, move |_| get(&url));
-    assert_eq!(proxy.steps(3), (1, 2, 0, 0));
+    assert_eq!(proxy.steps(3), Steps { leads: 1, waits: 2, replays: 0, alone: 0 });
     for _ in 0..3 {
         resume.send(()).unwrap();
     }

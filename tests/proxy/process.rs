@@ -6,7 +6,9 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use hyper::StatusCode;
 
 use crate::admin::metric;
-use crate::harness::{Backend, DeadBackend, LIMIT, Proxy, get, join_all, run, spawn_clients};
+use crate::harness::{
+    Backend, DeadBackend, LIMIT, Proxy, Steps, get, join_all, run, spawn_clients,
+};
 use crate::idempotency::pay;
 use crate::raw::Client;
 use crate::server::text;
@@ -21,7 +23,7 @@ fn sigterm_finishes_requests_in_flight() {
     idle.set_read_timeout(Some(LIMIT)).unwrap();
     let url = proxy.url("/");
     let clients = spawn_clients(4, move |_| get(&url));
-    assert_eq!(proxy.steps(4), (1, 3, 0, 0));
+    assert_eq!(proxy.steps(4), Steps { leads: 1, waits: 3, replays: 0, alone: 0 });
     backend.wait_for(1);
     proxy.signal("TERM");
     proxy.wait_for_line(STOPPING);
