@@ -128,7 +128,8 @@ impl Call {
         };
         let ttl = self.ttl_of(&whole(Vec::new()));
         // A strong reference would form a cycle, because the table holds the stream.
-        let (client, key) = (Arc::downgrade(&self.client), self.key.clone());
+        let client = Arc::downgrade(&self.client);
+        let key = self.key.clone();
         let reader = self.reader.clone();
         let close = move |stream: &SharedStream, body: Option<Vec<u8>>| {
             let Some(client) = client.upgrade() else { return };

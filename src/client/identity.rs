@@ -62,7 +62,8 @@ fn boundary_of(content_type: &[u8]) -> Option<&[u8]> {
 
 fn remove_all<'b>(bytes: &'b [u8], part: Option<&[u8]>) -> Cow<'b, [u8]> {
     let Some(part) = part else { return bytes.into() };
-    let (mut result, mut rest) = (Vec::new(), bytes);
+    let mut result = Vec::new();
+    let mut rest = bytes;
     while let Some(at) = rest.windows(part.len()).position(|it| it == part) {
         result.extend_from_slice(&rest[..at]);
         rest = &rest[at + part.len()..];

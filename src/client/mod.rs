@@ -264,7 +264,8 @@ impl Middleware for Coalesce {
             has_key,
             start: Instant::now(),
         };
-        let (settings, start) = (call.settings, call.start);
+        let settings = call.settings;
+        let start = call.start;
         call.run(&self.incremental, || {
             settings.prepare(&mut parts, start.elapsed());
             if sent.is_empty() && identity::has_no_body(&parts.method) {

@@ -100,7 +100,8 @@ impl<'a> RequestKey<'a> {
     pub fn header_line(&mut self, line: &'a (impl AsRef<[u8]> + ?Sized)) -> Option<&mut Self> {
         let line = line.as_ref();
         let colon = line.iter().position(|&byte| byte == b':')?;
-        let (name, value) = (&line[..colon], &line[colon + 1..]);
+        let name = &line[..colon];
+        let value = &line[colon + 1..];
         let valid_name = !name.is_empty() && name.iter().copied().all(is_token);
         let valid_value = !value.iter().any(|byte| matches!(byte, b'\r' | b'\n' | 0));
         (valid_name && valid_value).then(|| self.header(name, value))
@@ -227,7 +228,8 @@ mod tests {
     #[test]
     fn both_sources_generate_fresh_secrets() {
         let is_random = |source: fn() -> [u8; 16]| {
-            let (one, two) = (source(), source());
+            let one = source();
+            let two = source();
             one[..8] != two[..8] && one[8..] != two[8..]
         };
         assert!(is_random(from_std_hasher));

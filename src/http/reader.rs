@@ -37,7 +37,8 @@ pub(crate) enum ReaderMatch {
 
 /// Compares a caller's fingerprint with a record's.
 pub(crate) fn compare(requested: &[u8], stored: &[u8]) -> ReaderMatch {
-    let ((payload, mark), (stored_payload, stored_mark)) = (split(requested), split(stored));
+    let (payload, mark) = split(requested);
+    let (stored_payload, stored_mark) = split(stored);
     match (mark, stored_mark) {
         _ if mark == stored_mark => ReaderMatch::Same,
         ([1, ..], [1, ..]) => ReaderMatch::AnotherUser,

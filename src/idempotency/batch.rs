@@ -79,7 +79,8 @@ impl IdempotencyTable {
             it.as_ref().map(|it| (it.key.scope(), it.key.key(), &it.fingerprint)).map_err(|_| at)
         });
         let firsts = many::first_indexes(groups);
-        let (mut open, mut rejected) = (Vec::new(), Vec::new());
+        let mut open = Vec::new();
+        let mut rejected = Vec::new();
         for (index, claim_request) in
             all.into_iter().enumerate().filter(|(at, _)| firsts[*at] == *at)
         {
@@ -88,7 +89,8 @@ impl IdempotencyTable {
                 Err(error) => rejected.push((index, Err(error))),
             }
         }
-        let (claims, leads) = (ClaimBatch::new(shared, open), HashMap::new());
+        let claims = ClaimBatch::new(shared, open);
+        let leads = HashMap::new();
         many::run(StoreBatch { shared, claims, rejected, leads }, &firsts, work)
     }
 }

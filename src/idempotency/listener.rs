@@ -115,7 +115,8 @@ impl Listener {
         wait_slice: Duration,
         pool: WorkerPool,
     ) -> Self {
-        let (state, changed) = (Mutex::default(), Condvar::default());
+        let state = Mutex::default();
+        let changed = Condvar::default();
         let shared = Shared {
             state,
             changed,

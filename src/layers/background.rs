@@ -93,7 +93,8 @@ impl TimerHandler for Sleeper {
 pub(super) async fn sleep(time: Duration) {
     let (sender, receiver) = oneshot::channel();
     let sleeper = Arc::new(Sleeper(Mutex::new(Some(sender))));
-    let (timer, handler) = (Timer::shared(TimerKind::Transition), Arc::downgrade(&sleeper));
+    let timer = Timer::shared(TimerKind::Transition);
+    let handler = Arc::downgrade(&sleeper);
     timer.set(clock::from_now(time), handler, TimerEvent::Expiry);
     receiver.await;
 }
@@ -103,7 +104,8 @@ pub(super) async fn with_cancellation<T>(
     end: impl Future<Output = ()>,
     work: impl Future<Output = T>,
 ) -> Option<T> {
-    let (mut end, mut work) = (pin!(end), pin!(work));
+    let mut end = pin!(end);
+    let mut work = pin!(work);
     poll_fn(|cx| match work.as_mut().poll(cx) {
         Poll::Ready(done) => Poll::Ready(Some(done)),
         Poll::Pending => end.as_mut().poll(cx).map(|()| None),

@@ -236,7 +236,8 @@ impl LeadGuard {
 
     /// Ends the lead without a response, so that the request isn't executed again.
     fn hold(&mut self) -> BlockingTask<Result<(), Error>> {
-        let (summary, status) = (Some(&self.keyed.request), StatusCode::INTERNAL_SERVER_ERROR);
+        let summary = Some(&self.keyed.request);
+        let status = StatusCode::INTERNAL_SERVER_ERROR;
         let app_response = AppResponse {
             known: Some(Keep::MayHaveHappened),
             on_doubt: OnDoubt { holds_unanswered: true, ..self.settings.on_doubt() },

@@ -19,7 +19,8 @@ pub(super) fn declare_trailers(headers: &mut HeaderMap, trailers: Option<&Header
 pub fn list(headers: &HeaderMap, name: &HeaderName) -> Vec<String> {
     let mut members = Vec::new();
     for line in headers.get_all(name) {
-        let (line, mut quoted) = (String::from_utf8_lossy(line.as_bytes()), false);
+        let line = String::from_utf8_lossy(line.as_bytes());
+        let mut quoted = false;
         let parts = line.split(|character| {
             quoted ^= character == '"';
             character == ',' && !quoted

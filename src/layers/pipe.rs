@@ -49,7 +49,8 @@ pub(super) fn pipe<B>()
 -> (PipeWriter<B>, PipeReader<B>, impl Future<Output = Option<()>> + Send + use<B>) {
     let state = State { chunks: VecDeque::new(), end: None, reservation: None, waker: None };
     let shared = Arc::new(Mutex::new(state));
-    let (writer, (reader, reader_dropped)) = (PipeWriter(Arc::clone(&shared)), oneshot::channel());
+    let writer = PipeWriter(Arc::clone(&shared));
+    let (reader, reader_dropped) = oneshot::channel();
     (writer, PipeReader { shared, end: None, execution: None, _reader: reader }, reader_dropped)
 }
 

@@ -147,7 +147,8 @@ impl Session {
     /// discarded reply, so that its allocation can be reused.
     #[inline(always)]
     pub fn raise_floor(&mut self, to: u64) -> (u64, Option<SessionReply>) {
-        let (before, mut spare) = (self.bytes, None);
+        let before = self.bytes;
+        let mut spare = None;
         let acknowledged = to.saturating_sub(self.floor);
         for seq in self.floor..self.floor + acknowledged.min(self.ring.len()) {
             if let Some(reply) = self.ring.take(seq) {

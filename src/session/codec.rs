@@ -120,7 +120,9 @@ impl Header {
 
     pub fn read(from: &mut SessionReader<'_>) -> Result<Self, Error> {
         let version = from.version()?;
-        let (window, max_sessions, sessions) = (from.u32()?, from.u32()?, from.u32()?);
+        let window = from.u32()?;
+        let max_sessions = from.u32()?;
+        let sessions = from.u32()?;
         let mut limits = Limits {
             max_sessions,
             window,
@@ -130,7 +132,8 @@ impl Header {
             max_bytes: from.u64()?,
             refuse_when_full: false,
         };
-        let (clock, count) = (from.u64()?, from.u64()?);
+        let clock = from.u64()?;
+        let count = from.u64()?;
         let flags = if version == VERSION { 0 } else { from.u32()? };
         let known = REFUSE_WHEN_FULL | LIMITS_CHANGED | NEW | TAGGED;
         if version != VERSION && !(1..=known).contains(&flags) {
@@ -204,7 +207,9 @@ fn write_name(name: &[u8], to: &mut Vec<u8>) {
 
 #[allow(clippy::cast_possible_truncation)] // `offset` is below 64 and the length at most 2^31.
 fn write_reply(offset: u64, reply: &SessionReply, to: &mut Vec<u8>) {
-    let (digest, data, tombstone) = (reply.digest(), reply.data(), reply.is_tombstone());
+    let digest = reply.digest();
+    let data = reply.data();
+    let tombstone = reply.is_tombstone();
     let kind = if digest.is_empty() { 0 } else { DIGEST } | if tombstone { TOO_LARGE } else { 0 };
     to.extend_from_slice(&[offset as u8, kind]);
     to.extend_from_slice(&reply.status().to_le_bytes());
@@ -220,7 +225,8 @@ pub(super) fn read_session(
     from: &mut SessionReader<'_>,
     header: &Header,
 ) -> Result<Session, Error> {
-    let (Header { clock, incarnations, .. }, limits) = (header, &header.reply_limits());
+    let Header { clock, incarnations, .. } = header;
+    let limits = &header.reply_limits();
     let client = from.name()?;
     let nonce = match from.u8()? {
         0 => None,

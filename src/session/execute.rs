@@ -134,7 +134,9 @@ impl SessionTable {
         if let Some(reply) = session.lookup(seq, window)? {
             return reply.replay(request.digest.as_ref()).map(RequestLookup::Replayed);
         }
-        let (limits, bytes, open) = (&self.limits, self.bytes, &mut self.open);
+        let limits = &self.limits;
+        let bytes = self.bytes;
+        let open = &mut self.open;
         Ok(RequestLookup::Lead(VacantReply { slot, session, limits, bytes, spare, open }))
     }
 
@@ -170,8 +172,10 @@ impl SessionTable {
         data: &[u8],
     ) -> Result<Response, Error> {
         let OpenRequest { slot, seq, digest, spare, .. } = self.take_open_request(request)?;
-        let (limits, session) = (&self.limits, self.lru.get_mut(slot));
-        let (bytes, open) = (self.bytes, &mut self.open);
+        let limits = &self.limits;
+        let session = self.lru.get_mut(slot);
+        let bytes = self.bytes;
+        let open = &mut self.open;
         let vacant = VacantReply { slot, session, limits, bytes, spare, open };
         let response = vacant.record(seq, digest.as_ref(), status, data)?;
         self.evict_to_fit(&response);

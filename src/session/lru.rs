@@ -143,7 +143,8 @@ impl SessionLru {
     /// Inserts a session as the most recently used. Its client must not have a session yet.
     pub fn insert(&mut self, session: Session) -> ClientSlot {
         let slot = self.allocate_slot();
-        let (hash, used) = (self.hasher.hash(session.client()), session.last_used);
+        let hash = self.hasher.hash(session.client());
+        let used = session.last_used;
         *self.slot_mut(slot) = Some(session);
         let Self { names, chunks, hasher, .. } = self;
         names.insert_unique(hash, slot, |&slot| {

@@ -194,7 +194,8 @@ impl SessionTable {
         nonce: impl AsRef<[u8]>,
         now_ms: u64,
     ) -> Result<u64, Error> {
-        let (client, nonce) = (client.as_ref(), nonce.as_ref());
+        let client = client.as_ref();
+        let nonce = nonce.as_ref();
         check_name(client, "client")?;
         check_name(nonce, "nonce")?;
         self.check_no_open_request()?;

@@ -57,7 +57,8 @@ use crate::error::Error;
 ///     }
 /// }
 ///
-/// let (mut rows, mut sessions) = (Rows::default(), SessionTable::builder().build()?);
+/// let mut rows = Rows::default();
+/// let mut sessions = SessionTable::builder().build()?;
 /// sessions.register("client", "a nonce", 1_000)?;
 /// sessions.save(&mut rows)?;
 /// assert_eq!(SessionTable::load(&rows.table, rows.sessions.values())?.len(), 1);
@@ -118,7 +119,8 @@ fn read_table(row: &[u8]) -> Result<(Header, Stamps), Error> {
     if from.is_empty() {
         return Ok((header, Stamps { base_stamp: 0, last: None }));
     }
-    let (base_stamp, last) = (from.u64()?, from.u64()?);
+    let base_stamp = from.u64()?;
+    let last = from.u64()?;
     if base_stamp > last || last >= MAX_COUNTER || !from.is_empty() {
         return Err(format_error("the table's row has impossible stamps"));
     }
@@ -304,7 +306,8 @@ impl SessionTable {
         sessions: impl IntoIterator<Item = R>,
     ) -> Result<Self, Error> {
         let (header, stamps) = read_table(table)?;
-        let (mut found, mut changes) = (Vec::new(), SessionChanges::default());
+        let mut found = Vec::new();
+        let mut changes = SessionChanges::default();
         for row in sessions {
             match read_row(row.as_ref(), &header, &stamps)? {
                 Row::Current(stamp, session) => found.push((stamp, session)),

@@ -11,7 +11,9 @@ use super::{Response, Token};
 /// # use onceflight::store::*;
 /// # use std::time::{Duration, Instant};
 /// # let minute = Duration::from_secs(60);
-/// # let (store, key, soon) = (MemoryStore::new(), RecordKey::new("shop", "order 7")?, Instant::now() + minute);
+/// # let store = MemoryStore::new();
+/// # let key = RecordKey::new("shop", "order 7")?;
+/// # let soon = Instant::now() + minute;
 /// let claim = Claim {
 ///     token: Token::draw()?,
 ///     fingerprint: Some(b"3 teas"),
@@ -61,8 +63,10 @@ impl Claim<'_> {
 impl Claim<'_> {
     /// Returns a claim that may take over, with a lease that outlasts any test.
     pub(super) fn for_test() -> Self {
-        let (token, hour) = (Token::draw().unwrap(), Some(Duration::from_secs(3600)));
-        let (fingerprint, following) = (None, None);
+        let token = Token::draw().unwrap();
+        let hour = Some(Duration::from_secs(3600));
+        let fingerprint = None;
+        let following = None;
         Self {
             token,
             fingerprint,
@@ -82,7 +86,9 @@ impl Claim<'_> {
 /// # use onceflight::store::*;
 /// # use std::time::{Duration, Instant};
 /// # let minute = Duration::from_secs(60);
-/// # let (store, key, soon) = (MemoryStore::new(), RecordKey::new("shop", "order 7")?, Instant::now() + minute);
+/// # let store = MemoryStore::new();
+/// # let key = RecordKey::new("shop", "order 7")?;
+/// # let soon = Instant::now() + minute;
 /// # let claim = Claim {
 /// #     token: Token::draw()?, fingerprint: None, lease: Some(minute), keep: Some(minute), take_over: true, watch: false, following: None,
 /// # };
@@ -121,7 +127,9 @@ pub enum Claimed {
 /// # use onceflight::store::*;
 /// # use std::time::{Duration, Instant};
 /// # let minute = Duration::from_secs(60);
-/// # let (store, key, soon) = (MemoryStore::new(), RecordKey::new("shop", "order 7")?, Instant::now() + minute);
+/// # let store = MemoryStore::new();
+/// # let key = RecordKey::new("shop", "order 7")?;
+/// # let soon = Instant::now() + minute;
 /// # let claim = Claim {
 /// #     token: Token::draw()?, fingerprint: None, lease: Some(minute), keep: Some(minute), take_over: true, watch: false, following: None,
 /// # };

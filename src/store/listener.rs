@@ -12,7 +12,9 @@ use crate::error::Error;
 /// # use onceflight::store::*;
 /// # use std::time::{Duration, Instant};
 /// # let minute = Duration::from_secs(60);
-/// # let (store, key, soon) = (MemoryStore::new(), RecordKey::new("shop", "order 7")?, Instant::now() + minute);
+/// # let store = MemoryStore::new();
+/// # let key = RecordKey::new("shop", "order 7")?;
+/// # let soon = Instant::now() + minute;
 /// # let claim = Claim {
 /// #     token: Token::draw()?, fingerprint: None, lease: Some(minute), keep: Some(minute), take_over: true, watch: false, following: None,
 /// # };

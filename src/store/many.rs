@@ -44,7 +44,8 @@ pub(crate) fn split_batch<'a>(
     let sorted = keys.enumerate().map(|(at, (key, len))| (store.server_of(key), key.id(), at, len));
     let mut sorted: Vec<_> = sorted.collect();
     sorted.sort_unstable();
-    let (mut parts, mut bytes) = (Vec::<SubBatch>::new(), 0);
+    let mut parts = Vec::<SubBatch>::new();
+    let mut bytes = 0;
     for (server, _, index, len) in sorted {
         bytes += len;
         match parts.last_mut() {
@@ -77,8 +78,8 @@ pub(crate) fn read_all(
         outage = outage.filter(|(failed, _)| *failed == server);
         let mut records = Vec::new().into_iter();
         if indexes.len() > 1 && outage.is_none() {
-            let (batch, deadline): (Vec<_>, _) =
-                (indexes.iter().map(|at| keys[*at]).collect(), deadline());
+            let batch: Vec<_> = indexes.iter().map(|at| keys[*at]).collect();
+            let deadline = deadline();
             match store.read_many(&batch, deadline) {
                 Ok(read) => records = read.into_iter(),
                 Err(error) => outage = is_outage(&error, deadline).then_some((server, error)),

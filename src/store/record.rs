@@ -37,7 +37,8 @@ impl RecordKey {
     /// [`TooLarge`](crate::ErrorKind::TooLarge) if the scope is longer than
     /// [`MAX_SCOPE`](Self::MAX_SCOPE) bytes.
     pub fn new(scope: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Result<Self, Error> {
-        let (scope, key) = (scope.as_ref(), key.as_ref());
+        let scope = scope.as_ref();
+        let key = key.as_ref();
         if scope.len() > Self::MAX_SCOPE {
             let detail = format!(
                 "the scope has {} bytes, but the maximum is {}; use a shorter one",
@@ -179,7 +180,8 @@ impl fmt::Debug for Token {
 /// use onceflight::store::{Held, Token};
 ///
 /// // `epoch` is from the `Grant` that the store returned.
-/// let (token, epoch) = (Token::draw()?, 41);
+/// let token = Token::draw()?;
+/// let epoch = 41;
 /// let held = Held { token, epoch };
 /// assert_ne!(held, Held { token: Token::NOBODY, epoch }); // it was abandoned
 /// # Ok::<(), onceflight::Error>(())

@@ -9,7 +9,9 @@ use std::time::Duration;
 /// # use onceflight::store::*;
 /// # use std::time::{Duration, Instant};
 /// # let minute = Duration::from_secs(60);
-/// # let (store, key, soon) = (MemoryStore::new(), RecordKey::new("shop", "order 7")?, Instant::now() + minute);
+/// # let store = MemoryStore::new();
+/// # let key = RecordKey::new("shop", "order 7")?;
+/// # let soon = Instant::now() + minute;
 /// # let claim = Claim {
 /// #     token: Token::draw()?, fingerprint: None, lease: Some(minute), keep: Some(minute), take_over: true, watch: false, following: None,
 /// # };
@@ -61,7 +63,9 @@ impl Release {
 /// # use onceflight::store::*;
 /// # use std::time::{Duration, Instant};
 /// # let minute = Duration::from_secs(60);
-/// # let (store, key, soon) = (MemoryStore::new(), RecordKey::new("shop", "order 7")?, Instant::now() + minute);
+/// # let store = MemoryStore::new();
+/// # let key = RecordKey::new("shop", "order 7")?;
+/// # let soon = Instant::now() + minute;
 /// # let claim = Claim {
 /// #     token: Token::draw()?, fingerprint: None, lease: Some(minute), keep: Some(minute), take_over: true, watch: false, following: None,
 /// # };

@@ -192,7 +192,8 @@ struct Verifier {
 
 impl Verifier {
     fn new(options: &TlsOptions, provider: &CryptoProvider) -> Result<Self, Error> {
-        let (mut roots, mut listed) = (RootCertStore::empty(), Vec::new());
+        let mut roots = RootCertStore::empty();
+        let mut listed = Vec::new();
         let named = options.roots.as_deref().filter(|path| *path != Path::new("system"));
         if let Some(path) = named {
             listed = certificates("sslrootcert", path)?;
@@ -228,7 +229,8 @@ impl ServerCertVerifier for Verifier {
             return Ok(ServerCertVerified::assertion());
         }
         let parsed = ParsedCertificate::try_from(certificate)?;
-        let (roots, algorithms) = (&self.roots, self.algorithms.all);
+        let roots = &self.roots;
+        let algorithms = self.algorithms.all;
         match verify_server_cert_signed_by_trust_anchor(
             &parsed,
             roots,
@@ -402,7 +404,8 @@ mod tests {
 
     #[test]
     fn verifies_name_validity_and_issuer() {
-        let (ours, other) = (Authority::new(), Authority::new());
+        let ours = Authority::new();
+        let other = Authority::new();
         let fails =
             |verify, files: &Files| handshake(&trusting(&ours, verify), server(files, None));
         let good = ours.issue("DNS:localhost");
@@ -425,7 +428,8 @@ mod tests {
 
     #[test]
     fn accepts_self_signed_certificate_listed_in_roots() {
-        let (ours, other) = (Authority::new(), Authority::new());
+        let ours = Authority::new();
+        let other = Authority::new();
         let own = (ours.certificate(), ours.certificate().with_extension("key"));
         assert_eq!(handshake(&trusting(&ours, Verify::Authority), server(&own, None)), Ok(()));
         assert!(handshake(&trusting(&other, Verify::Authority), server(&own, None)).is_err());
@@ -442,7 +446,8 @@ mod tests {
     /// Creates an X.509 version 1 certificate and its key, as outdated tutorials do.
     fn version_1(authority: &Authority) -> Files {
         let certificate = authority.certificate().with_file_name("version-1.crt");
-        let (key, plain) = (certificate.with_extension("key"), certificate.with_extension("cnf"));
+        let key = certificate.with_extension("key");
+        let plain = certificate.with_extension("cnf");
         fs::write(&plain, "[req]\ndistinguished_name = name\n[name]\n").unwrap();
         // OpenSSL before 3.2 produces version 1 by default, and later versions need `-x509v1`.
         let made = ["-x509v1", "-sha256"].into_iter().any(|version| {
@@ -485,7 +490,8 @@ mod tests {
 
     #[test]
     fn sends_client_certificate_when_required() {
-        let (ours, other) = (Authority::new(), Authority::new());
+        let ours = Authority::new();
+        let other = Authority::new();
         let server = || server(&ours.issue("DNS:localhost"), Some(&ours));
         let with = |client| TlsOptions { client, ..trusting(&ours, Verify::Name) };
         assert_eq!(handshake(&with(Some(ours.issue("DNS:client"))), server()), Ok(()));

@@ -31,7 +31,8 @@ pub fn start(verbose: bool, explains: bool, json: bool) {
 /// once, however often a connection is retried. `RUST_LOG` is ignored, because the user may have
 /// set the variable for the job that `run` starts.
 pub fn start_warnings(command: &str) {
-    let (prefix, seen) = (format!("onceflight {command}: warning:"), Mutex::new(HashSet::new()));
+    let prefix = format!("onceflight {command}: warning:");
+    let seen = Mutex::new(HashSet::new());
     let write = move |line: &mut Formatter, record: &Record<'_>| {
         let message = record.args().to_string();
         // If a user can act on a warning, the library gives it the target `onceflight`, without a

@@ -47,14 +47,16 @@ pub fn man_page(root: Command) -> io::Result<()> {
         let title = format!("ONCEFLIGHT {}", command.get_name().to_uppercase());
         Roff::new().control("SH", [title.as_str()]).to_writer(&mut page)?;
         verbatim(&command.render_usage().to_string()).to_writer(&mut page)?;
-        let (man, mut sections) = (Man::new(command.clone()), Vec::new());
+        let man = Man::new(command.clone());
+        let mut sections = Vec::new();
         man.render_description_section(&mut sections)?;
         man.render_options_section(&mut sections)?;
         page.extend(String::from_utf8_lossy(&sections).replace("\n.SH ", "\n.SS ").bytes());
         verbatim(&after_help(command)).to_writer(&mut page)?;
     }
     // Every rendered fragment repeats the same two-line preamble, which the page needs only once.
-    let (page, preamble) = (String::from_utf8_lossy(&page), Roff::new().render());
+    let page = String::from_utf8_lossy(&page);
+    let preamble = Roff::new().render();
     write!(io::stdout(), "{preamble}{}", page.replace(&preamble, ""))
 }
 

@@ -52,7 +52,8 @@ impl RequestNote {
     /// Deletes the note or shortens its lease, according to the table in the module documentation.
     /// The note must have been sent to the store.
     pub fn finish(&self, notes: &Notes, lead: &SettledLead<'_>) {
-        let (key, token) = (Notes::key_of(lead.key), lead.held.token);
+        let key = Notes::key_of(lead.key);
+        let token = lead.held.token;
         let held = self.sent.get().copied().flatten().map(|epoch| Held { token, epoch });
         match lead.settlement {
             Settlement::Abandoned => {}

@@ -92,7 +92,8 @@ impl CopyClaim<'_> {
         let is_leftover =
             match self.writer.claim(own, &Claim { keep, take_over: claim.take_over, ..plain })? {
                 Claimed::Lead(grant) => {
-                    let (key, held) = (Arc::clone(own), Held { token, epoch: grant.epoch });
+                    let key = Arc::clone(own);
+                    let held = Held { token, epoch: grant.epoch };
                     return Ok(CopyOutcome::Claimed(RecordCopy { key, held }, grant));
                 }
                 Claimed::Completed(response) => has_marker(&response),

@@ -176,7 +176,8 @@ mod tests {
 
     #[test]
     fn secret_changes_scope_and_fingerprint() {
-        let (public, secret) = (Rules::default(), Rules { secret: [7; 16], ..Rules::default() });
+        let public = Rules::default();
+        let secret = Rules { secret: [7; 16], ..Rules::default() };
         let [one, other] = [public, secret].map(|rules| with(&rules, "/a", |_, names| names.own));
         assert!(one.scope != other.scope && one.fingerprint != other.fingerprint);
     }

@@ -31,10 +31,13 @@ impl LatestCallers {
         if operation.is_some() || received.is_verified {
             return false;
         }
-        let (method, payload) = (received.method.as_bytes(), own.fingerprint.as_bytes());
+        let method = received.method.as_bytes();
+        let payload = own.fingerprint.as_bytes();
         let request = [key.as_bytes(), method, received.path, payload];
         let request = Fingerprint::keyed(&rules.secret, request);
-        let (slot, request, caller) = (bits(&request, 0), bits(&request, 1), bits(&own.scope, 0));
+        let slot = bits(&request, 0);
+        let request = bits(&request, 1);
+        let caller = bits(&own.scope, 0);
         let slot = &self.0[slot as usize % SLOTS];
         let latest = slot.swap(u64::from(request) << 32 | u64::from(caller), Ordering::Relaxed);
         latest != 0 && latest >> 32 == u64::from(request) && latest << 32 != u64::from(caller) << 32

@@ -133,7 +133,8 @@ pub(super) fn parameter<'v>(value: &'v [u8], wanted: &str) -> Option<&'v [u8]> {
     });
     fields.skip(1).find_map(|field| {
         let equals = field.iter().position(|&byte| byte == b'=')?;
-        let (name, value) = (field[..equals].trim_ascii(), field[equals + 1..].trim_ascii());
+        let name = field[..equals].trim_ascii();
+        let value = field[equals + 1..].trim_ascii();
         let bare = value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\""));
         name.eq_ignore_ascii_case(wanted.as_bytes()).then(|| bare.unwrap_or(value))
     })

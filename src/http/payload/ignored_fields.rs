@@ -112,7 +112,8 @@ impl<'r> IgnoredFields<'r> {
 /// nesting depth.
 fn remove_members(text: &[u8], is_ignored: impl Fn(&[u8], usize) -> bool) -> Vec<u8> {
     let mut output = Vec::with_capacity(text.len());
-    let (mut rest, mut depth) = (text, 0);
+    let mut rest = text;
+    let mut depth = 0;
     // The depth of the member that is being skipped.
     let mut skipped = None;
     while let Some(&first) = rest.first() {

@@ -190,7 +190,8 @@ impl Reader<'_> {
     /// Records the rewritten bytes that begin at the offset `start`.
     #[inline(always)]
     fn record_rewritten(&mut self, start: usize) {
-        let (start, end) = (self.body.len() + start, self.body.len() + self.rewritten.len());
+        let start = self.body.len() + start;
+        let end = self.body.len() + self.rewritten.len();
         match self.segments[self.closed_segments..].last_mut() {
             Some(last) if last.end == offset(start) => last.end = offset(end),
             _ => self.segment(start, end),
@@ -227,7 +228,8 @@ impl Reader<'_> {
         if self.next()? != b':' {
             return None;
         }
-        let (start, end) = (offset(start), offset(end));
+        let start = offset(start);
+        let end = offset(end);
         let head = head(name_from(self.body, &self.rewritten, start), end - start);
         self.members.push(Member { head, name: (start, end), first, last: 0 });
         Some(())
@@ -340,9 +342,11 @@ fn sort(
 fn join_segments(body: &[u8], rewritten: &[u8], segments: &[Segment]) -> Vec<u8> {
     const SHORT: usize = 32;
     let mut text = vec![0; body.len() + rewritten.len() + SHORT];
-    let (mut end, mut next) = (0, 0);
+    let mut end = 0;
+    let mut next = 0;
     while let Some(segment) = segments.get(next as usize) {
-        let (from, length) = (segment.start as usize, (segment.end - segment.start) as usize);
+        let from = segment.start as usize;
+        let length = (segment.end - segment.start) as usize;
         // Most segments are short, and a fixed-length copy takes only a few instructions.
         let short = body.get(from..).and_then(|from| from.first_chunk::<SHORT>());
         match (short, text[end..].first_chunk_mut::<SHORT>()) {
@@ -371,7 +375,8 @@ fn offset(index: usize) -> u32 {
 
 #[inline]
 fn slice<'a>(body: &'a [u8], rewritten: &'a [u8], start: u32, end: u32) -> &'a [u8] {
-    let (start, end) = (start as usize, end as usize);
+    let start = start as usize;
+    let end = end as usize;
     match start.checked_sub(body.len()) {
         Some(start) => &rewritten[start..end - body.len()],
         None => &body[start..end],

@@ -124,7 +124,8 @@ pub(super) mod tests {
 
     /// Checks that the page and the document agree on whether the user may have been charged.
     pub fn agrees_with_the_document(problem: &Problem) {
-        let (page, notice) = (problem.page(None), problem.notice());
+        let page = problem.page(None);
+        let notice = problem.notice();
         for text in [notice.title, notice.payment, &notice.advice] {
             assert!(page.contains(text) && !text.contains(['<', '>', '&', '"', '\n']), "{text}");
         }

@@ -35,8 +35,10 @@ impl Idempotency {
         let slot = Arc::new(ResultSlot(Mutex::new(Some(sender))));
         let table = self.table.shared();
         let timer = Timer::new(&table.pool, Arc::downgrade(&slot) as Weak<dyn OnTimer>);
-        let (hook, request) = (keyed.http_hook(), self.request(keyed).claim_request());
-        let (shared, deadline) = (Arc::clone(table), clock::instant_after(TIMEOUT));
+        let hook = keyed.http_hook();
+        let request = self.request(keyed).claim_request();
+        let shared = Arc::clone(table);
+        let deadline = clock::instant_after(TIMEOUT);
         let look_up = move || {
             let found = request.and_then(|request| hook.locate(&shared, &request, deadline));
             let sender = slot.0.lock().take();

@@ -80,7 +80,8 @@ fn find_with_suffix(
     deadline: Instant,
 ) -> Result<Vec<RecordKey>, Error> {
     const PAGE: usize = 1000;
-    let (mut found, mut after) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut after = None;
     loop {
         let page = match store.list(name.scope(), after, PAGE, deadline) {
             // A scan that timed out resumes where it stopped.

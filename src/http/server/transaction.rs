@@ -81,7 +81,8 @@ impl Idempotency {
         handler: impl FnOnce(Request<B>, &mut T) -> Response<Vec<u8>>,
     ) -> Response<Vec<u8>> {
         request.extensions_mut().insert(Execution::in_transaction(&keyed.key, &lead));
-        let (method, to) = (request.method().clone(), &keyed.request.recipient);
+        let method = request.method().clone();
+        let to = &keyed.request.recipient;
         let response = handler(request, &mut tx);
         let (commits, settlement) =
             self.with_app_response(Some(keyed), &response, whole_content(&response), |it| {

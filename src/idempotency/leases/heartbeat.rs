@@ -55,7 +55,8 @@ impl OnTimer for Heartbeat {
         }
         for part in split_batch(&*self.store, due.iter().map(|(_, key)| (&**key, 0))) {
             let ids: Vec<_> = part.indexes.iter().map(|at| due[*at].0).collect();
-            let (me, lane) = (Arc::clone(&self), Lane::Renew(part.server));
+            let me = Arc::clone(&self);
+            let lane = Lane::Renew(part.server);
             self.pool.run(lane, move || {
                 for id in catch_panic(|| me.driver.heartbeat_many(&ids)).unwrap_or(ids) {
                     me.dispatch(lane, id);

@@ -53,7 +53,8 @@ impl Notes {
         store_timeout: Duration,
         housekeeper: &Arc<Housekeeper>,
     ) -> Self {
-        let (store, housekeeper) = (Arc::clone(store), Arc::clone(housekeeper));
+        let store = Arc::clone(store);
+        let housekeeper = Arc::clone(housekeeper);
         Self { store, store_timeout, housekeeper, backoff_until: Mutex::default() }
     }
 

@@ -34,7 +34,8 @@ mod tests {
 
     #[test]
     fn failing_record_outlives_older_ones_at_capacity() {
-        let (backoffs, failing) = (Backoffs::default(), RecordId([255; 16]));
+        let backoffs = Backoffs::default();
+        let failing = RecordId([255; 16]);
         for number in 0..3 * GENERATION_LEN {
             if number % GENERATION_LEN == 0 {
                 backoffs.record_failure(failing);

@@ -34,7 +34,8 @@ pub(super) fn respond<S: Inner<B>, B: HttpBody>(
     request: Request<B>,
 ) -> impl Future<Output = ResponseResult<S::Reply, S::Error>> {
     let (head, body) = request.into_parts();
-    let (head, body) = (Box::new(head), (!body.is_end_stream()).then(|| Box::new(body)));
+    let head = Box::new(head);
+    let body = (!body.is_end_stream()).then(|| Box::new(body));
     async move {
         let (bytes, reservation) = match body {
             None => (Bytes::new(), None),

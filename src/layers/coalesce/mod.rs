@@ -339,7 +339,8 @@ impl<S: Inner<B>, B: HttpBody> Service<Request<B>> for CoalesceService<S> {
             let future = self.inner.call(request.map(Body::passed));
             return Box::pin(async move { Ok(Write::end(write, future.await?.map(Body::passed))) });
         }
-        let (inner, registry) = (take_ready(&mut self.inner), Arc::clone(&self.registry));
+        let inner = take_ready(&mut self.inner);
+        let registry = Arc::clone(&self.registry);
         let span = telemetry::of("coalesce", &request);
         let future = respond(registry, identity, inner, request);
         if write.is_none() {

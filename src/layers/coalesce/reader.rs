@@ -152,7 +152,8 @@ impl FetchReader {
             let role = if is_shareable { Role::Led } else { Role::Bypassed };
             return self.deliver_unshared(HeadOutcome::Own(Response::from_parts(head, body), role));
         }
-        let (head, mut body) = (Arc::new(head), Some(body));
+        let head = Arc::new(head);
+        let mut body = Some(body);
         state.head = Some(Arc::clone(&head));
         state.buffer.caching = sharing.cached;
         state.stage = if is_end { Stage::Done(Ok(())) } else { Stage::Streaming(body.take()) };

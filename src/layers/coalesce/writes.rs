@@ -36,7 +36,8 @@ impl Write {
         if request.method().is_safe() {
             return None;
         }
-        let (uri, headers) = (original_uri(request.uri(), request.extensions()), request.headers());
+        let uri = original_uri(request.uri(), request.extensions());
+        let headers = request.headers();
         identity.is_write(request.method(), uri).then(|| {
             let changed = if registry.settings.window.is_zero() {
                 Vec::new()

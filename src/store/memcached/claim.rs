@@ -30,7 +30,8 @@ pub(super) fn decide(
             item.response().expect("a completed item has a response"),
         )),
         ClaimDecision::InProgress => {
-            let (epoch, lease_left) = (item.followed_epoch(), item.lease_left(unchanged));
+            let epoch = item.followed_epoch();
+            let lease_left = item.lease_left(unchanged);
             let claimed = Claimed::InProgress { epoch, lease_left };
             if claim.watch && !item.watched {
                 Decision::write(&Item { watched: true, ..item }, claimed)

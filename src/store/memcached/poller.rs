@@ -31,7 +31,8 @@ impl WaitCounter {
     }
 
     pub fn poller(self: &Arc<Self>) -> Poller {
-        let (last_count, waits) = (*self.count.lock(), ProcessLocal::new(Arc::clone(self)));
+        let last_count = *self.count.lock();
+        let waits = ProcessLocal::new(Arc::clone(self));
         Poller { waits, last_count, interval: MIN_INTERVAL, next: clock::after(MIN_INTERVAL) }
     }
 }

@@ -48,7 +48,8 @@ impl ServerClock {
     }
 
     pub fn now(&self) -> Time {
-        let (own, since) = (now(), clock::now().saturating_sub(self.read) / 1000);
+        let own = now();
+        let since = clock::now().saturating_sub(self.read) / 1000;
         let servers = self.time.map(|time| time.saturating_add(since));
         servers.filter(|servers| servers.abs_diff(own) > MAX_SKEW).unwrap_or(own)
     }

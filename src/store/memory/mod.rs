@@ -30,7 +30,8 @@ use crate::platform::sync::{Condvar, Mutex};
 /// use std::sync::Arc;
 ///
 /// let store = Arc::new(MemoryStore::new());
-/// let (one, other) = (IdempotencyTable::over(store.clone())?, IdempotencyTable::over(store)?);
+/// let one = IdempotencyTable::over(store.clone())?;
+/// let other = IdempotencyTable::over(store)?;
 /// one.run("order 7", || Response::new(201, b"paid"))?;
 /// let retry = other.run("order 7", || unreachable!("it was done"))?;
 /// assert_eq!(retry.role, Role::Replayed);
@@ -134,7 +135,8 @@ impl Store for MemoryStore {
             key.check(row.key.scope(), row.key.key())?;
             Ok(match decide_claim(claim, &row.summary()) {
                 ClaimDecision::AlreadyLeads => {
-                    let (epoch, checkpoint) = (row.held.epoch, row.checkpoint.clone());
+                    let epoch = row.held.epoch;
+                    let checkpoint = row.checkpoint.clone();
                     Claimed::Lead(Grant::retried(epoch, row.attempt, checkpoint))
                 }
                 ClaimDecision::Completed => Claimed::Completed(

@@ -181,7 +181,8 @@ impl MemoryRecords {
 
     pub fn change(&mut self, id: RowId, change: impl FnOnce(&mut MemoryRow)) {
         let Some(row) = self.rows.get_mut(&id) else { return };
-        let (size, before) = (row.size(), row.expires);
+        let size = row.size();
+        let before = row.expires;
         change(row);
         let expires = row.expires;
         self.bytes = self.bytes - size + row.size();
@@ -273,7 +274,8 @@ impl MemoryRecords {
     }
 
     fn capacity_error(&self, kind: ErrorKind, what: &str) -> Error {
-        let (bytes, limit) = (self.bytes, self.max_bytes.unwrap_or(usize::MAX));
+        let bytes = self.bytes;
+        let limit = self.max_bytes.unwrap_or(usize::MAX);
         let detail = format!(
             "{what}: the records in memory use {bytes} of {limit} bytes (the proxy's --max-kept); raise the limit, or shorten the TTL"
         );

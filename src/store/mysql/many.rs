@@ -51,11 +51,15 @@ pub(super) fn claim(
     let vacant = claims.iter().filter(|(key, claim)| is_vacant(key, claim, rows.get(&key.id())));
     let vacant: Vec<_> = vacant.collect();
     if let Some((first, _)) = vacant.first() {
-        let (mut insert, new_row) = (INSERT.to_owned(), fill(NEW_ROW));
+        let mut insert = INSERT.to_owned();
+        let new_row = fill(NEW_ROW);
         for (key, claim) in &vacant {
-            let (id, lease, keep) = (key.id().0, claim.lease.into(), claim.keep.into());
-            let (scope, name, fingerprint) =
-                (key.scope().into(), key.key().into(), claim.fingerprint.into());
+            let id = key.id().0;
+            let lease = claim.lease.into();
+            let keep = claim.keep.into();
+            let scope = key.scope().into();
+            let name = key.key().into();
+            let fingerprint = claim.fingerprint.into();
             let token = (&claim.token.0).into();
             let values = [(&id).into(), scope, name, fingerprint, token, lease, keep, lease, keep];
             append_with_literals(&mut insert, &new_row, &values);
@@ -68,7 +72,8 @@ pub(super) fn claim(
         rows.extend(change(store, first.id(), &insert, &read, true, deadline)?);
     }
     let outcome = |(key, claim): &(&RecordKey, Claim<'_>)| {
-        let (id, row) = (key.id(), rows.get(&key.id())?);
+        let id = key.id();
+        let row = rows.get(&key.id())?;
         has_key(row, key).then(|| ops::outcome(row, id, claim))?
     };
     let mut results: Vec<_> = claims.iter().map(outcome).collect();

@@ -76,7 +76,8 @@ impl MysqlTexts {
 impl MysqlText {
     fn parse(template: &str) -> Self {
         let lines = template.lines().filter(|line| !line.trim_start().starts_with("--"));
-        let (mut text, mut names) = (String::new(), Vec::new());
+        let mut text = String::new();
+        let mut names = Vec::new();
         for (number, part) in lines.collect::<Vec<_>>().join(" ").split(':').enumerate() {
             if number == 0 {
                 text.push_str(part);

@@ -122,7 +122,8 @@ impl SqlRun for TransactionRunner<'_, '_, '_> {
         let params = if params.is_empty() { Params::Empty } else { Params::Positional(params) };
         let failed = |error| explain(&self.store.server.name, error);
         let mut result = self.tx.exec_iter(texts.own(statement), params).map_err(failed)?;
-        let (count, generated) = (result.affected_rows(), result.last_insert_id());
+        let count = result.affected_rows();
+        let generated = result.last_insert_id();
         let rows = match result.iter() {
             Some(rows) => rows.collect::<Result<Vec<_>, _>>().map_err(failed)?,
             None => Vec::new(),

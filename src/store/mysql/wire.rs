@@ -153,8 +153,8 @@ impl MysqlWire {
                 return Err(invalid_response().into());
             }
             self.sequence_id = number.wrapping_add(1);
-            let (size, previous_len) =
-                (u32::from_le_bytes([a, b, c, 0]) as usize, self.packet.len());
+            let size = u32::from_le_bytes([a, b, c, 0]) as usize;
+            let previous_len = self.packet.len();
             let read = (&mut self.stream).take(size as u64).read_to_end(&mut self.packet)?;
             if read < size {
                 return Err(io::Error::from(ErrorKind::UnexpectedEof).into());

@@ -72,7 +72,8 @@ impl Fences {
             let rows = connection.query(&self.inspect, deadline)?;
             let Some(row) = rows.first() else { return Ok(highest_seen) };
             let epoch = |column| u64::try_from(row.get::<_, i64>(column)).unwrap_or(0);
-            let (generated, stored) = (epoch(0), epoch(1));
+            let generated = epoch(0);
+            let stored = epoch(1);
             self.highest.observe(generated.max(stored));
             let highest_seen = highest_seen.max(stored);
             let is_new = generated == 0 && row.get(2);

@@ -33,7 +33,8 @@ impl PostgresServer {
         if hosts.is_empty() {
             hosts = config.get_hostaddrs().iter().map(ToString::to_string).collect();
         }
-        let (names, addresses) = (config.get_hosts().len(), config.get_hostaddrs().len());
+        let names = config.get_hosts().len();
+        let addresses = config.get_hostaddrs().len();
         let is_one_each = |count: usize| count <= 1 || count == names.max(addresses);
         if !is_one_each(config.get_ports().len()) || names.min(addresses) > 0 && names != addresses
         {
@@ -47,7 +48,8 @@ impl PostgresServer {
         };
         let name = format!("postgres at {}{port}", hosts.join(","));
         let security = Security::new(&security)?;
-        let (targets, pooled) = (targets(&config), AtomicBool::new(false));
+        let targets = targets(&config);
+        let pooled = AtomicBool::new(false);
         Ok((
             Self { config, name, security, passfile, required_attrs, targets, pooled },
             max_connections,

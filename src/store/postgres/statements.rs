@@ -97,7 +97,8 @@ impl StatementTexts {
 fn select_variant(variant: &str, template: &str) -> String {
     let mut text = template.to_owned();
     for part in ["own", "public"] {
-        let (begin, end) = (format!("{{{part}}}"), format!("{{/{part}}}"));
+        let begin = format!("{{{part}}}");
+        let end = format!("{{/{part}}}");
         while let (Some(from), Some(to)) = (text.find(&begin), text.find(&end)) {
             let inner = text[from + begin.len()..to].to_owned();
             text.replace_range(from..to + end.len(), if part == variant { &inner } else { "" });

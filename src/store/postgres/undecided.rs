@@ -26,11 +26,13 @@ impl PostgresStore {
     ) -> Result<Vec<Undecided>, Error> {
         let size = self.pool.with(deadline, |connection| connection.query(&self.size, deadline))?;
         let Some(size) = size.first() else { return Ok(Vec::new()) };
-        let (pages, has_range_scans): (i64, bool) = (size.get(0), size.get(1));
+        let pages: i64 = size.get(0);
+        let has_range_scans: bool = size.get(1);
         let step = if has_range_scans { PAGES_PER_STEP } else { pages };
         self.scan.run(max, deadline, |page, max| {
             let tid = |page: i64| format!("({page},0)");
-            let (from, to) = (tid(page), tid(page + step));
+            let from = tid(page);
+            let to = tid(page + step);
             let params = [
                 ("from", from.as_bytes().into()),
                 ("to", to.as_bytes().into()),

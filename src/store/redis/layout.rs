@@ -57,7 +57,8 @@ pub(super) fn encode_scope(scope: &[u8]) -> Vec<u8> {
 /// belongs to an in-progress record that has a lease and never expires.
 pub(super) fn blocking_lease_end(head: &[u8]) -> Option<Duration> {
     let number = |at: usize| Some(i64::from_le_bytes(head.get(at..at + 8)?.try_into().ok()?));
-    let (ends, keep) = (number(47)?, number(55)?);
+    let ends = number(47)?;
+    let keep = number(55)?;
     let ends = Duration::from_micros(u64::try_from(ends).ok()?);
     (head.get(1) == Some(&b'P') && keep < 0).then_some(ends)
 }

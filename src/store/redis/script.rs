@@ -62,13 +62,15 @@ impl Scripts {
     /// Builds the scripts, which publish notifications on `channel`.
     pub(super) fn new(channel: &str, settings: &RedisSettings) -> Self {
         let replicated = settings.replicas > 0;
-        let (grace, nobody) = (grace().as_millis(), r"\0".repeat(Token::NOBODY.0.len()));
+        let grace = grace().as_millis();
+        let nobody = r"\0".repeat(Token::NOBODY.0.len());
         let constants = format!(
             "local FORMAT, HEAD, GRACE, DONE, STALE, ALWAYS_ACCEPTED_LEN = '{FORMAT}', {HEAD}, {grace}, {DONE}, {STALE}, {ALWAYS_ACCEPTED_LEN}\n\
              local CHANNEL, NOBODY, REPLICATED = '{channel}', '{nobody}', {replicated}\n"
         );
         let record = include_str!("lua/record.lua");
-        let (fresh, claim) = (include_str!("lua/fresh.lua"), include_str!("lua/claim.lua"));
+        let fresh = include_str!("lua/fresh.lua");
+        let claim = include_str!("lua/claim.lua");
         let migrating = include_str!("lua/claim_migrating.lua");
         let operation = |operation: &str| Script::new([&*constants, record, operation].concat(), 1);
         let touch = include_str!("lua/touch.lua");
@@ -121,7 +123,8 @@ impl Scripts {
 impl Script {
     fn new(text: String, keys: usize) -> Self {
         let hash = HashedScript::new(&text).get_hash().to_owned();
-        let (migration_timeout, unindexed) = (Duration::ZERO, None);
+        let migration_timeout = Duration::ZERO;
+        let unindexed = None;
         Self {
             text,
             hash,

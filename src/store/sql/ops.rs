@@ -70,7 +70,8 @@ pub(in crate::store) fn claim<R: SqlRun>(
     let total_size = key.key().len() + claim.fingerprint.map_or(0, <[u8]>::len);
     check_size(run, "key with its fingerprint", total_size)?;
     loop {
-        let (highest_seen, sql_claim) = (highest.get(), SqlClaim { key, claim, checkpoint: None });
+        let highest_seen = highest.get();
+        let sql_claim = SqlClaim { key, claim, checkpoint: None };
         let (mut claimed, _) =
             run_blocking(super::claim::claim(&mut Blocking(run), sql_claim, order))?;
         if let Claimed::Lead(grant) = &mut claimed {
@@ -155,7 +156,8 @@ pub(in crate::store) fn complete(
     ttl: Duration,
 ) -> Result<Settled, Error> {
     check_size(&run, "response", response.data().len())?;
-    let (status, body) = (response.status().into(), response.data().into());
+    let status = response.status().into();
+    let body = response.data().into();
     let params = [("status", status), ("body", body), ("ttl", ttl.into())];
     settle(run, key, held, RecordState::Completed, Complete, &params)
 }

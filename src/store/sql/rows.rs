@@ -52,7 +52,8 @@ pub(in crate::store) fn list_entry(row: &impl SqlRow) -> Result<Record, Error> {
 
 /// Decodes a row of `Read`, which has the columns of `List`.
 pub(in crate::store) fn read(row: &impl SqlRow, key: &RecordKey) -> Result<Record, Error> {
-    let (mut record, cells) = (list_entry(row)?, Cells { row, id: key.id() });
+    let mut record = list_entry(row)?;
+    let cells = Cells { row, id: key.id() };
     key.check(record.key.scope(), record.key.key())?;
     if record.state == RecordState::Completed {
         record.response = Some(Response::new(cells.number(9)?, cells.bytes(10)?));

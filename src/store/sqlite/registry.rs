@@ -136,7 +136,8 @@ pub(crate) fn register(path: &Path) -> Result<(PathBuf, Registration), Error> {
     let registered = Arc::new(RegisteredFile { identity, connections: AtomicUsize::new(1) });
     let registration = Registration(Arc::clone(&registered));
     let nothing = Weak::<()>::new() as Weak<dyn Any + Send + Sync>;
-    let (generation, entry) = (fork::generation(), path.clone());
+    let generation = fork::generation();
+    let entry = path.clone();
     files.push(RegistryEntry { registered, file: nothing, path: entry, generation });
     Ok((path, registration))
 }

@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn channel_binding_uses_the_hash_function_of_the_signature() {
-        let (rsa, ecdsa) = ("-newkey rsa:1024", "-newkey ec -pkeyopt ec_paramgen_curve:P-256");
+        let rsa = "-newkey rsa:1024";
+        let ecdsa = "-newkey ec -pkeyopt ec_paramgen_curve:P-256";
         for (key, hash, expected) in [
             (rsa, "-sha1", &SHA256),
             (rsa, "-sha256", &SHA256),

@@ -117,7 +117,8 @@ impl MessageEncrypter for Tls13 {
         seal(&self.key, &Nonce::new(&self.iv, sequence), &make_tls13_aad(len), &mut record, 0)?;
         // Every encrypted TLS 1.3 record has the outer type and version of TLS 1.2 application
         // data.
-        let (typ, version) = (ContentType::ApplicationData, ProtocolVersion::TLSv1_2);
+        let typ = ContentType::ApplicationData;
+        let version = ProtocolVersion::TLSv1_2;
         Ok(OutboundOpaqueMessage::new(typ, version, record))
     }
 
@@ -151,7 +152,8 @@ impl MessageEncrypter for Tls12 {
         plain: OutboundPlainMessage<'_>,
         sequence: u64,
     ) -> Result<OutboundOpaqueMessage, Error> {
-        let (nonce, len) = (Nonce::new(&self.iv, sequence), plain.payload.len());
+        let nonce = Nonce::new(&self.iv, sequence);
+        let len = plain.payload.len();
         let mut record = PrefixedPayload::with_capacity(self.encrypted_payload_len(len));
         record.extend_from_slice(&nonce.0[NONCE_LEN - self.explicit_nonce_len..]);
         record.extend_from_chunks(&plain.payload);

@@ -53,8 +53,8 @@ impl CheckClient<'_> {
     pub fn send_and_disconnect(&self, key: &str, body: &[u8]) -> Result<(), RequestError> {
         self.with_timeout(async {
             let (head, body) = self.request(Some(key), body).into_parts();
-            let (mut writer, mut body) =
-                (Writer::new(self.0.server.dial(false).await?), Some(body));
+            let mut writer = Writer::new(self.0.server.dial(false).await?);
+            let mut body = Some(body);
             writer.request(&head, body.as_ref());
             let sent = poll_fn(|cx| writer.poll_message(cx, &mut body)).await;
             sent.map_err(|_| "the connection was closed")?;

@@ -89,7 +89,8 @@ impl Check<'_> {
 
     fn concurrent(&mut self) -> Result<(), CommandError> {
         let CheckOptions { body, parallel, .. } = self.client.0;
-        let (key, together) = (key()?, Barrier::new(*parallel));
+        let key = key()?;
+        let together = Barrier::new(*parallel);
         let client = &self.client;
         let responses: Vec<_> = thread::scope(|scope| {
             let send = || {
@@ -118,7 +119,8 @@ impl Check<'_> {
     /// Disconnects before the response, and retries. The retry is sent twice, because only a
     /// comparison of two responses shows whether the server has stored its response.
     fn lost_response(&mut self) -> Result<(), CommandError> {
-        let (key, body) = (key()?, &self.client.0.body);
+        let key = key()?;
+        let body = &self.client.0.body;
         self.client
             .send_and_disconnect(&key, body)
             .map_err(|error| self.no_response_error(&error))?;

@@ -57,7 +57,8 @@ impl Evaluation {
                 .add(format!("a repeated success returned {}, not 200", code(again)));
         }
         if again.status != first.status {
-            let (first, again) = (code(first), code(again));
+            let first = code(first);
+            let again = code(again);
             self.draft.add(format!(
                 "a repeated success returned {again}, but the first returned {first}"
             ));

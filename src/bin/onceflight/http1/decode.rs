@@ -134,7 +134,9 @@ mod tests {
     /// Returns the body's data followed by its trailers, and the bytes after the body. Returns
     /// `None` if the body is invalid or incomplete.
     fn decoded(bytes: &str, read_size: usize) -> Option<(String, String)> {
-        let (mut decoder, mut read, mut text) = (Decoder::Size, Bytes::new(), String::new());
+        let mut decoder = Decoder::Size;
+        let mut read = Bytes::new();
+        let mut text = String::new();
         for part in bytes.as_bytes().chunks(read_size) {
             read = [&read[..], part].concat().into();
             while let Some(frame) = decoder.next(&mut read).ok()? {

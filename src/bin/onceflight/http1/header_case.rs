@@ -27,8 +27,8 @@ impl HeaderCase {
     }
 
     pub fn find(&self, name: &HeaderName) -> Option<&[u8]> {
-        let (name, (written, lower)) =
-            (name.as_str().as_bytes(), self.0.split_at(self.0.len() / 2));
+        let name = name.as_str().as_bytes();
+        let (written, lower) = self.0.split_at(self.0.len() / 2);
         let mut at = 0;
         while let Some(len) = written.get(at) {
             let range = at + 1..at + 1 + usize::from(*len);

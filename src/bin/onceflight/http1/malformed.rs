@@ -16,7 +16,9 @@ const ESSENTIAL: [&str; 4] = ["cache-control", "content-length", "transfer-encod
 /// # Errors
 /// Fails if a framing or caching header is malformed.
 pub fn loses_cookie(head: &[u8]) -> Result<bool, String> {
-    let (mut is_essential, mut is_cookie, mut loses_cookie) = (false, false, false);
+    let mut is_essential = false;
+    let mut is_cookie = false;
+    let mut loses_cookie = false;
     for (number, line) in head.split(|byte| *byte == b'\n').skip(1).enumerate() {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         let is_continuation = number > 0 && matches!(line, [b' ' | b'\t', ..]);

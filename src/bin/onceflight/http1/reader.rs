@@ -108,7 +108,8 @@ impl<S: AsyncRead + Unpin> Reader<S> {
             }
             // The head is parsed again only when another line is complete. Otherwise a head that
             // arrives byte by byte would be parsed for every byte.
-            let (len, new) = (self.read.len(), &self.read[self.searched..]);
+            let len = self.read.len();
+            let new = &self.read[self.searched..];
             if !new.is_empty() && (self.searched == 0 || new.contains(&b'\n')) {
                 match parse(&mut self.read).map_err(HeadError::ParseError)? {
                     Some(head) if len - self.read.len() <= self.max_size => {

@@ -59,7 +59,8 @@ fn poll_to_completion<T>(mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> T
 
 /// Returns everything that a reader parses from a connection.
 fn read(stream: SplitReader<'_>, are_requests: bool) -> Vec<Seen> {
-    let (mut reader, mut seen) = (Reader::new(stream, MAX_HEAD), Vec::new());
+    let mut reader = Reader::new(stream, MAX_HEAD);
+    let mut seen = Vec::new();
     loop {
         let head = if are_requests {
             poll_to_completion(|cx| reader.poll_request(cx))
@@ -73,7 +74,8 @@ fn read(stream: SplitReader<'_>, are_requests: bool) -> Vec<Seen> {
             Err(HeadError::Closed(_)) if reader.unread().is_empty() => return seen,
             Err(_) => break seen.push(Seen::Rejected),
         }
-        let (mut data, mut trailers) = (reader.take_body().unwrap_or_default().to_vec(), None);
+        let mut data = reader.take_body().unwrap_or_default().to_vec();
+        let mut trailers = None;
         while let Some(Ok(frame)) = poll_to_completion(|cx| reader.poll_frame(cx)) {
             match frame.into_data() {
                 Ok(more) => data.extend_from_slice(&more),
@@ -91,7 +93,8 @@ fn read(stream: SplitReader<'_>, are_requests: bool) -> Vec<Seen> {
 
 /// Appends a valid message to `bytes`, and returns its expected parse.
 fn generate(random: &mut Random, is_request: bool, bytes: &mut Vec<u8>) -> [Seen; 2] {
-    let (start, end) = (200 + random.below(4), *random.of(&["\r\n", "\r\n", "\n"]));
+    let start = 200 + random.below(4);
+    let end = *random.of(&["\r\n", "\r\n", "\n"]);
     let start = if is_request { format!("/{start}") } else { start.to_string() };
     let line =
         if is_request { format!("PUT {start} HTTP/1.1") } else { format!("HTTP/1.1 {start} A") };
@@ -107,15 +110,16 @@ fn generate(random: &mut Random, is_request: bool, bytes: &mut Vec<u8>) -> [Seen
         random.of(&FRAGMENTS).repeat(times)
     };
     let fragments: Vec<_> = (0..random.below(5)).map(|_| fragment(random)).collect();
-    let (data, mut trailers) = (fragments.concat(), None);
+    let data = fragments.concat();
+    let mut trailers = None;
     if random.one_in(2) {
         write!(bytes, "Content-Length: {}{end}{end}{data}", data.len()).unwrap();
         headers.insert("content-length", data.len().into());
     } else {
         write!(bytes, "Transfer-Encoding: chunked{end}{end}").unwrap();
         for fragment in fragments {
-            let (zeros, extension) =
-                (*random.of(&["", "00"]), random.of(&["", " ;a=\"b;\"", ";0"]));
+            let zeros = *random.of(&["", "00"]);
+            let extension = random.of(&["", " ;a=\"b;\"", ";0"]);
             write!(bytes, "{zeros}{:x}{extension}\r\n{fragment}\r\n", fragment.len()).unwrap();
         }
         bytes.extend_from_slice(b"0\r\n");
@@ -141,9 +145,12 @@ fn corrupt(random: &mut Random, bytes: &mut Vec<u8>) {
 
 #[test]
 fn parsing_is_independent_of_read_sizes() {
-    let (mut rejected, mut broken) = (0, 0);
+    let mut rejected = 0;
+    let mut broken = 0;
     for seed in 0..2000 {
-        let (mut random, mut bytes, are_requests) = (Random(seed), Vec::new(), seed % 2 == 0);
+        let mut random = Random(seed);
+        let mut bytes = Vec::new();
+        let are_requests = seed % 2 == 0;
         let count = random.within(1..4);
         let mut expected: Vec<_> =
             (0..count).flat_map(|_| generate(&mut random, are_requests, &mut bytes)).collect();

@@ -54,7 +54,8 @@ impl Stream {
     }
 
     fn new(kind: Kind) -> Self {
-        let (write_timeout, idle_timer) = (Duration::MAX, IdleTimer::default());
+        let write_timeout = Duration::MAX;
+        let idle_timer = IdleTimer::default();
         Self(Arc::new(Mutex::new(Connection { kind, is_broken: false, write_timeout, idle_timer })))
     }
 
@@ -150,7 +151,8 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (mut connection, capacity) = (self.0.lock(), into.remaining());
+        let mut connection = self.0.lock();
+        let capacity = into.remaining();
         ready!(dispatch!(connection, poll_read(cx, into)))?;
         // TLS detects truncation by itself.
         let is_aborted = connection.is_broken && !matches!(connection.kind, Kind::Tls(_));

@@ -20,7 +20,8 @@ pub fn evict(args: EvictArgs) -> Result<ExitCode, CommandError> {
         if args.all { Operation::EvictScope } else { Operation::Evict },
     )?;
     if args.all {
-        let (table, mut count) = (selection.table(b"")?, 0);
+        let table = selection.table(b"")?;
+        let mut count = 0;
         for (number, scope) in selection.selector()?.scopes().iter().enumerate() {
             // Any scope after the first is the result of decoding the escapes in `--scope`. This
             // program prints a scope with escapes only if the scope is binary. If the decoded scope

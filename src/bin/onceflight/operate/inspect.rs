@@ -82,7 +82,8 @@ fn print_response(
 fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, CommandError> {
     let max = selection.max.unwrap_or(DEFAULT_MAX);
     let selector = selection.selector()?;
-    let (scopes, limit) = (selector.scopes(), max.saturating_add(1));
+    let scopes = selector.scopes();
+    let limit = max.saturating_add(1);
     let scopes: Vec<_> = scopes.iter().map(Vec::as_slice).collect();
     let mut records = search(|| selection.store.some(&scopes, limit, deadline()))?;
     // If the result includes keys of other hosts, each scope is listed again page by page, and
@@ -90,7 +91,8 @@ fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Command
     if records.iter().any(|record| !selector.has(&record.key)) {
         records.clear();
         for scope in scopes {
-            let (mut after, mut is_last) = (None, false);
+            let mut after = None;
+            let mut is_last = false;
             while !is_last && records.len() < limit {
                 let page = search(|| selection.store.list(scope, after, BATCH, deadline()))?;
                 (after, is_last) = (page.last().map(|last| last.key.id()), page.len() < BATCH);
@@ -129,7 +131,8 @@ fn list_unknown(selection: &Selection, out: &mut impl Write) -> Result<ExitCode,
             (Some(text), _) | (_, Some(text)) => text.clone(),
             (None, None) => "no failure was recorded".into(),
         };
-        let (key, since) = (names::options(key), since.unwrap_or_default());
+        let key = names::options(key);
+        let since = since.unwrap_or_default();
         writeln!(out, "{key}\t{since}attempt {attempt}\t{}", why.escape_debug())?;
     }
     Ok(ExitCode::SUCCESS)

@@ -42,8 +42,10 @@ pub enum Operation {
 impl Selection {
     pub fn new(args: RecordArgs, purpose: Operation) -> Result<Self, CommandError> {
         let RecordArgs { key, response, max, method, principal, aliases, unique_keys, .. } = args;
-        let (target, mut scope) = (args.target.or(args.path), args.scope.map(String::into_bytes));
-        let (unknown, all) = (purpose == Operation::ListUnknown, purpose == Operation::EvictScope);
+        let target = args.target.or(args.path);
+        let mut scope = args.scope.map(String::into_bytes);
+        let unknown = purpose == Operation::ListUnknown;
+        let all = purpose == Operation::EvictScope;
         let is_named = target.is_some() || scope.is_some();
         let is_scope_alone = scope.is_some() && target.is_none() && key.is_none();
         require(!all || is_scope_alone, "--all evicts a whole scope; use it with --scope only")?;

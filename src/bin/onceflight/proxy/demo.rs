@@ -103,7 +103,8 @@ impl Demo {
             Arc::new(Endpoint::new(&format!("http://{proxy}"), None).map_err(io::Error::other)?);
         let counts = self.runtime.block_on(async {
             for request in requests {
-                let (client, request) = (Arc::clone(&client), request.clone());
+                let client = Arc::clone(&client);
+                let request = request.clone();
                 let progress = Arc::clone(&self.progress);
                 tokio::spawn(async move {
                     let ok = timeout(TIMEOUT, send(&client, request)).await == Ok(Some(()));

@@ -17,7 +17,8 @@ use crate::server::{Client, Reply};
 /// `Problem` from the layers is a rejection. A backend `Failure` keeps the role of its request,
 /// even if nothing was sent.
 pub fn role(proxy: &Proxy, counts: &CoreCounts, extensions: &Extensions) -> Role {
-    let (error, rejection) = (extensions.get::<Error>(), extensions.get::<Problem>());
+    let error = extensions.get::<Error>();
+    let rejection = extensions.get::<Problem>();
     let overloaded = || log::warn!("a request with a key was rejected: {}", problem::limit(error));
     match error.map(|error| (error.kind(), error)) {
         Some((ErrorKind::Store, error)) => {

@@ -75,7 +75,8 @@ impl OutputPipe {
 pub fn copy(mut pipes: Vec<OutputPipe>, job_running: &PipeReader, recording: &mut Recording) {
     const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
     let mut buffer = vec![0; MAX_CHUNK];
-    let (mut until, mut bytes_after_exit) = (None::<Instant>, 0);
+    let mut until = None::<Instant>;
+    let mut bytes_after_exit = 0;
     while !pipes.is_empty() {
         let mut files: Vec<_> = pipes.iter().map(|pipe| pipe.from.as_fd()).collect();
         files.extend(until.is_none().then(|| job_running.as_fd()));

@@ -101,8 +101,8 @@ impl<'o> Job<'o> {
     /// program that reads this process's output. An error means that the job did not start.
     pub fn record(mut self, recording: &mut Recording) -> Result<End, Exit> {
         let options = self.options;
-        let ((out, stdout), (err, stderr)) =
-            (OutputPipe::open(Stream::Out)?, OutputPipe::open(Stream::Err)?);
+        let (out, stdout) = OutputPipe::open(Stream::Out)?;
+        let (err, stderr) = OutputPipe::open(Stream::Err)?;
         self.command.stdout(stdout).stderr(stderr);
         self.events.terminals =
             [&out, &err].into_iter().filter_map(OutputPipe::terminals).collect();

@@ -84,7 +84,8 @@ impl Period {
         // The offset may change within the period. The period therefore starts and ends at the
         // first instant at which the wall clock reaches or passes the respective boundary.
         let first_at = |wall: i64| {
-            let (before, later) = (offset_at(wall - DAY)?, offset_at(wall + DAY)?);
+            let before = offset_at(wall - DAY)?;
+            let later = offset_at(wall + DAY)?;
             let is_later = offset_at(wall - before)? != before && offset_at(wall - later)? == later;
             Ok::<_, TzError>(wall - if is_later { later } else { before })
         };

@@ -135,7 +135,8 @@ impl SpoolReader {
     fn next(&mut self) -> Option<(Head, Vec<u8>)> {
         let mut head = [0; Head::LEN];
         self.file.read_exact_at(&mut head, self.read).ok()?;
-        let (head, from) = (Head::decode(&head)?, self.read + Head::LEN as u64);
+        let head = Head::decode(&head)?;
+        let from = self.read + Head::LEN as u64;
         let mut bytes = vec![0; head.len];
         self.file.read_exact_at(&mut bytes, from).ok()?;
         self.read = from + head.len as u64;

@@ -35,7 +35,8 @@ pub async fn accept(
     {
         // An accepted client is served even if the server stops in the meantime.
         let slot = Arc::new(connections.enter(address.ip(), settings.tls.is_some()).await);
-        let (tls, idle_timeout) = (settings.tls.clone(), settings.idle_timeout);
+        let tls = settings.tls.clone();
+        let idle_timeout = settings.idle_timeout;
         let handler = Arc::clone(&handler);
         tokio::spawn(async move {
             // Nagle's algorithm would delay the small writes of a streamed response.

@@ -241,7 +241,8 @@ mod tests {
     fn tunnel_is_not_evicted() {
         let connections = Arc::new(Connections::new(ConnectionLimit::Files(2), 1));
         let enter = || connections.try_enter([127, 0, 0, 1].into(), false);
-        let (tunnel, idle) = (enter().unwrap(), enter().unwrap());
+        let tunnel = enter().unwrap();
+        let idle = enter().unwrap();
         tunnel.become_tunnel();
         assert!(enter().is_none());
         assert!(!idle.client.is_dismissed(), "its first request may be in flight");

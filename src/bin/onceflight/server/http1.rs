@@ -300,7 +300,8 @@ impl<'p> Http1Connection<'p> {
 /// Decides how to end a connection whose next request cannot be read.
 fn rejection(why: &HeadError, reader: &Reader, client: &Client) -> End {
     let reject = |why: &str| End::Reject(StatusCode::BAD_REQUEST, why.into());
-    let (read, is_first) = (reader.unread(), !client.has_requested());
+    let read = reader.unread();
+    let is_first = !client.has_requested();
     match why {
         HeadError::Closed(_) if read.is_empty() => End::Close,
         HeadError::Closed(_) => reject("the request was truncated"),

@@ -222,7 +222,8 @@ fn string_escapes_are_normalized() {
 fn invalid_or_ambiguous_json_is_compared_by_bytes() {
     let deep =
         |depth: usize, space: &str| format!("{}1{space}{}", "[".repeat(depth), "]".repeat(depth));
-    let (deep, deeper) = ((deep(1000, ""), deep(1000, " ")), (deep(1001, ""), deep(1001, " ")));
+    let deeper = (deep(1001, ""), deep(1001, " "));
+    let deep = (deep(1000, ""), deep(1000, " "));
     assert_classes(&[
         &[(JSON, deep.0.as_bytes()), (JSON, deep.1.as_bytes())],
         &[(JSON, deeper.0.as_bytes()), ("image/png", deeper.0.as_bytes())],
@@ -460,12 +461,14 @@ fn gzip(body: &[u8], time: u32) -> Vec<u8> {
 fn compressed_bodies_are_compared_by_content() {
     let body = br#"{"article":5,"count":1}"#;
     let plain = of(JSON, body);
-    let (first, again) = (gzip(body, 1), gzip(br#"{"count":1,"article":5}"#, 2));
+    let first = gzip(body, 1);
+    let again = gzip(br#"{"count":1,"article":5}"#, 2);
     let mut zlib = ZlibEncoder::new(Vec::new(), Compression::best());
     zlib.write_all(body).unwrap();
     let mut raw = DeflateEncoder::new(Vec::new(), Compression::fast());
     raw.write_all(body).unwrap();
-    let (zlib, raw) = (zlib.finish().unwrap(), raw.finish().unwrap());
+    let zlib = zlib.finish().unwrap();
+    let raw = raw.finish().unwrap();
     for (coding, packed_body) in [
         ("gzip", &first),
         ("GZIP", &again),

@@ -42,7 +42,8 @@ impl Value {
             Self::Word(word) => (*word).into(),
             Self::Number(digits, power) => {
                 let zeros = *random.of(&[0, 1, 3]);
-                let (digits, power) = (digits * 10_i64.pow(zeros), power - i64::from(zeros));
+                let digits = digits * 10_i64.pow(zeros);
+                let power = power - i64::from(zeros);
                 match (random.below(3), usize::try_from(power), usize::try_from(-power)) {
                     (0, Ok(zeros), _) => format!("{digits}{}", "0".repeat(zeros)),
                     (1, _, Ok(places @ 1..50)) => {
@@ -96,7 +97,8 @@ fn json_fingerprints_are_equal_exactly_for_equal_values() {
     let mut same = 0;
     for _ in 0..4_000 {
         let [one, other] = [0; 2].map(|_| Value::generate(&mut random, 3));
-        let (text, other_text) = (one.write(&mut random), other.write(&mut random));
+        let text = one.write(&mut random);
+        let other_text = other.write(&mut random);
         assert_eq!(of(JSON, &text) == of(JSON, &other_text), one == other, "{text}\n{other_text}");
         assert_eq!(of(JSON, &text), of(JSON, one.write(&mut random)), "{text}");
         assert!(json::canonicalize(&text).is_some(), "{text}");
@@ -129,7 +131,8 @@ fn equal_form_fingerprints_imply_equal_fields() {
         for at in (1..form.len()).rev() {
             form.swap(at, random.index(at + 1));
         }
-        let (one, other) = (text(&first), text(&form));
+        let one = text(&first);
+        let other = text(&form);
         let is_same = of(FORM, &one) == of(FORM, &other);
         assert!(!is_same || read(&first) == read(&form), "{one}\n{other}");
         let is_free = read(&first).values().all(|list| list.len() == 1);

@@ -34,7 +34,8 @@ fn many_records_that_expire_soon_are_purged_soon() {
 #[test]
 fn purge_without_a_server_call_leaves_health_unchanged() {
     let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
-    let (housekeeper, health) = (&table.shared.housekeeper, &table.shared.health);
+    let housekeeper = &table.shared.housekeeper;
+    let health = &table.shared.health;
     let is_unavailable_after = |purged| {
         health.record(&Err::<(), _>(Error::store("it is stopped")));
         housekeeper.record_purge(&purged);
@@ -50,7 +51,9 @@ fn purge_without_a_server_call_leaves_health_unchanged() {
 fn requested_purge_survives_an_earlier_purge() {
     let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
     let hours = |count: u32| from_now(count * HOUR);
-    let (housekeeper, early, requested) = (&table.shared.housekeeper, hours(1), hours(2));
+    let housekeeper = &table.shared.housekeeper;
+    let early = hours(1);
+    let requested = hours(2);
     housekeeper.purge_by(early);
     housekeeper.purge_by(requested);
     let mut state = housekeeper.state.lock();

@@ -172,8 +172,8 @@ mod tests {
 
     #[test]
     fn unknown_cookies_are_compared() {
-        let (consent, ignored) =
-            (Relevance::As(Aspects::CONSENT), Relevance::As(Aspects::IGNORED_COOKIES));
+        let consent = Relevance::As(Aspects::CONSENT);
+        let ignored = Relevance::As(Aspects::IGNORED_COOKIES);
         for (name, by_default, on_public_pages) in [
             ("_ga_X1", Relevance::Never, Relevance::Never),
             ("AWSALB", Relevance::Never, Relevance::Never),

@@ -94,27 +94,33 @@ fn results_of(found: Outcome) -> NamedValues {
 }
 
 fn settle(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
-    let (lead, end, has_mark) = (args.lead()?, args.end()?, args.flag("has_mark")?);
+    let lead = args.lead()?;
+    let end = args.end()?;
+    let has_mark = args.flag("has_mark")?;
     with_done_flag(async move { db.settle(&lead, &end, has_mark).await })
 }
 
 fn withdraw(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
-    let (id, token) = (args.key()?.id(), Token(args.bytes16("token")?));
+    let id = args.key()?.id();
+    let token = Token(args.bytes16("token")?);
     without_results(async move { db.withdraw(id, token).await })
 }
 
 fn renew(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
-    let (lead, lease) = (args.lead()?, Duration::from_millis(args.number("lease")?));
+    let lead = args.lead()?;
+    let lease = Duration::from_millis(args.number("lease")?);
     with_done_flag(async move { db.renew(&lead, lease).await })
 }
 
 fn mark(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
-    let (lead, end) = (args.lead()?, args.has("outcome").then(|| args.end()).transpose()?);
+    let lead = args.lead()?;
+    let end = args.has("outcome").then(|| args.end()).transpose()?;
     with_done_flag(async move { db.mark(&lead, end.as_ref()).await })
 }
 
 fn recover(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
-    let (id, epoch) = (RecordId(args.bytes16("id")?), args.number("epoch")?);
+    let id = RecordId(args.bytes16("id")?);
+    let epoch = args.number("epoch")?;
     boxed(async move {
         Ok(vec![outcome(match db.recover(id, epoch).await? {
             RecoveryOutcome::Changed => "changed",
@@ -126,7 +132,8 @@ fn recover(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
 
 /// Lists the leads whose outcome is unknown. Each lead adds five values to the result.
 fn undecided(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
-    let (scope, min_age) = (args.bytes("scope")?, Duration::from_millis(args.number("quiet")?));
+    let scope = args.bytes("scope")?;
+    let min_age = Duration::from_millis(args.number("quiet")?);
     boxed(async move {
         let mut results = Vec::new();
         for lead in db.undecided(&scope, min_age).await? {
@@ -143,7 +150,8 @@ fn undecided(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error>
 }
 
 fn decide(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
-    let (epoch, end) = (args.number("epoch")?, args.end()?);
+    let epoch = args.number("epoch")?;
+    let end = args.end()?;
     with_done_flag(async move { db.decide(epoch, &end).await })
 }
 
@@ -153,7 +161,8 @@ fn note(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
 }
 
 fn completed(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
-    let (scope, suffix) = (args.bytes("scope")?, args.bytes("suffix")?);
+    let scope = args.bytes("scope")?;
+    let suffix = args.bytes("suffix")?;
     boxed(async move {
         Ok(db.completed(&scope, &suffix).await?.iter().map(|key| named("key", &**key)).collect())
     })
@@ -166,7 +175,8 @@ fn release(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
 
 /// Returns the body of an auxiliary row, or no values if the row doesn't exist.
 fn get_row(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
-    let (name, schema) = (args.key()?, args.optional_bytes("place")?.unwrap_or_default());
+    let name = args.key()?;
+    let schema = args.optional_bytes("place")?.unwrap_or_default();
     boxed(async move {
         Ok(db.body_of(&name, &schema).await?.iter().map(|body| named("body", &**body)).collect())
     })
@@ -174,16 +184,20 @@ fn get_row(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
 
 /// Inserts an auxiliary row. If the row exists and has the same token, its body is replaced.
 fn put_row(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
-    let (name, lead) = (args.key()?, args.lead()?);
-    let (body, ttl) = (args.bytes("body")?, args.optional_duration("ttl")?);
+    let name = args.key()?;
+    let lead = args.lead()?;
+    let body = args.bytes("body")?;
+    let ttl = args.optional_duration("ttl")?;
     with_done_flag(async move {
         db.put(&lead, &AuxRow { name: &name, status: 0, body: &body, checkpoint: b"", ttl }).await
     })
 }
 
 fn replace_responses(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
-    let (scope, instead) = (args.bytes("scope")?, args.bytes("instead")?);
-    let (in_answer, in_key) = (args.bytes("in_answer")?, args.bytes("in_key")?);
+    let scope = args.bytes("scope")?;
+    let instead = args.bytes("instead")?;
+    let in_answer = args.bytes("in_answer")?;
+    let in_key = args.bytes("in_key")?;
     boxed(async move {
         Ok(vec![named(
             "count",
@@ -277,8 +291,8 @@ impl Arguments {
     }
 
     fn request(&mut self) -> Result<ClaimRequest, Error> {
-        let (user, ttl) =
-            (self.optional_bytes("signpost_user")?, self.optional_duration("signpost_ttl")?);
+        let user = self.optional_bytes("signpost_user")?;
+        let ttl = self.optional_duration("signpost_ttl")?;
         let alias = self.optional_bytes("signpost")?;
         Ok(ClaimRequest {
             key: self.key()?,

@@ -19,7 +19,8 @@ pub(super) fn bind(
     constants: &NamedValues,
 ) -> (String, NamedValues) {
     let template = without_comments(template);
-    let (mut text, mut values) = (String::new(), NamedValues::new());
+    let mut text = String::new();
+    let mut values = NamedValues::new();
     let mut rest = template.trim();
     while let Some(at) = rest.find([':', '$']) {
         text.push_str(&rest[..at]);
@@ -108,7 +109,8 @@ pub(super) fn table(schema: &[u8]) -> Result<String, Error> {
 /// Splits a script into statements. A trigger, or a routine body between two `$onceflight$`
 /// delimiters, is not split.
 pub(super) fn statements(script: &str) -> Vec<String> {
-    let (mut found, mut text) = (Vec::new(), String::new());
+    let mut found = Vec::new();
+    let mut text = String::new();
     for line in without_comments(script).lines() {
         text.push_str(line);
         text.push('\n');

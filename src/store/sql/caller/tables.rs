@@ -80,7 +80,8 @@ pub(super) async fn exist(db: &Caller) -> Result<bool, Error> {
                 );
                 return Err(Error::store(detail));
             }
-            let (has_view, has_tables) = (cells.flag(1)?, cells.flag(2)?);
+            let has_view = cells.flag(1)?;
+            let has_tables = cells.flag(2)?;
             if has_view && !has_tables {
                 return Err(dropped_tables_error("DROP VIEW onceflight_keys"));
             }
@@ -112,7 +113,8 @@ async fn one_row(db: &Caller, text: &str) -> Result<Row, Error> {
 
 async fn flags<const N: usize>(db: &Caller, text: &str) -> Result<[bool; N], Error> {
     let row = one_row(db, text).await?;
-    let (cells, mut flags) = (Cells { row: &row, id: RecordId([0; 16]) }, [false; N]);
+    let cells = Cells { row: &row, id: RecordId([0; 16]) };
+    let mut flags = [false; N];
     for (at, flag) in flags.iter_mut().enumerate() {
         *flag = cells.flag(at)?;
     }

@@ -91,7 +91,8 @@ fn receive(to: &mut Connection, mut bytes: &[u8]) -> Result<Vec<u8>, Error> {
 
 #[test]
 fn every_suite_and_curve_round_trips_and_rejects_tampering() {
-    let (rsa, curve) = (identity("rsa:2048"), identity(P256));
+    let rsa = identity("rsa:2048");
+    let curve = identity(P256);
     let data: Vec<u8> = (0..=250).cycle().take(40_000).collect();
     for suite in theirs().cipher_suites {
         for group in theirs().kx_groups {
@@ -136,7 +137,8 @@ fn truncated_record_is_rejected() {
     ];
     for mut decrypter in all {
         for len in 0..=25 {
-            let (typ, mut bytes) = (ContentType::ApplicationData, vec![0; len]);
+            let typ = ContentType::ApplicationData;
+            let mut bytes = vec![0; len];
             let record = InboundOpaqueMessage::new(typ, ProtocolVersion::TLSv1_2, &mut bytes);
             assert_eq!(decrypter.decrypt(record, 0).err(), Some(Error::DecryptError));
         }

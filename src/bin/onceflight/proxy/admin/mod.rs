@@ -56,7 +56,8 @@ struct Admin {
 
 /// Starts the admin server, which runs until the process exits.
 pub fn serve(address: &str, proxy: &Arc<Proxy>, server: &Server) -> Result<Server, CommandError> {
-    let (proxy, clients) = (Arc::clone(proxy), Arc::clone(&server.connections));
+    let proxy = Arc::clone(proxy);
+    let clients = Arc::clone(&server.connections);
     let admin = Arc::new(Admin { proxy, clients, count: Arc::default() });
     Server::small(address, 64, Duration::from_secs(10), admin)
 }
@@ -106,8 +107,8 @@ impl Admin {
     /// Counts the undecided keys. If the caller times out, the count continues in the background,
     /// and the next caller gets the result.
     async fn undecided(&self) -> Option<usize> {
-        let (proxy, mut count) =
-            (Arc::clone(&self.proxy), Arc::clone(&self.count).lock_owned().await);
+        let proxy = Arc::clone(&self.proxy);
+        let mut count = Arc::clone(&self.count).lock_owned().await;
         let counting = spawn_blocking(move || {
             let began = Instant::now();
             if count.refresh_at.is_none_or(|refresh_at| refresh_at <= began) {
@@ -137,9 +138,10 @@ impl Admin {
     /// Returns the data for the status page. The text is not escaped here, because the page never
     /// parses it as HTML.
     fn status(&self) -> Value {
-        let (metrics, keyed) = (&self.proxy.metrics, self.proxy.table().stats());
-        let ([in_flight, waiting], [latency @ .., total]) =
-            (metrics.in_flight_and_waiting(), metrics.latency());
+        let metrics = &self.proxy.metrics;
+        let keyed = self.proxy.table().stats();
+        let [in_flight, waiting] = metrics.in_flight_and_waiting();
+        let [latency @ .., total] = metrics.latency();
         let within = |percent: u64| {
             let bucket =
                 latency.iter().position(|count| total > 0 && count * 100 >= total * percent);

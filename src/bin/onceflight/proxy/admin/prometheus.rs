@@ -17,7 +17,8 @@ impl Page {
         clients: usize,
         undecided: Option<usize>,
     ) -> fmt::Result {
-        let (metrics, keyed) = (&proxy.metrics, proxy.table().stats());
+        let metrics = &proxy.metrics;
+        let keyed = proxy.table().stats();
         self.family("requests_total", "Responses, by role.", "role", metrics.roles())?;
         let statuses = (100..1000).map(|status| (status, metrics.sum(|it| &it.statuses[status])));
         let statuses = statuses.filter(|(_, count)| *count > 0);
@@ -77,7 +78,8 @@ impl Page {
     }
 
     fn histogram(&mut self, proxy: &Proxy) -> fmt::Result {
-        let (page, name) = (&mut self.0, "onceflight_request_duration_seconds");
+        let page = &mut self.0;
+        let name = "onceflight_request_duration_seconds";
         writeln!(page, "# HELP {name} Time from a request's arrival to its response headers.")?;
         writeln!(page, "# TYPE {name} histogram")?;
         let [within @ .., total] = proxy.metrics.latency();

@@ -170,7 +170,8 @@ impl Http1 {
         let mut body =
             body.take().map(|it| TrackedBody { body: Some(it), activity: Arc::clone(activity) });
         writer.request(head, body.as_ref());
-        let (mut is_sent, mut interim) = (None, 0);
+        let mut is_sent = None;
+        let mut interim = 0;
         let mut response = poll_fn(|cx| {
             if is_sent.is_none() {
                 match writer.poll_message(cx, &mut body) {
@@ -220,7 +221,8 @@ impl Http1 {
 
     /// Spawns a task that sends the rest of the request, independently of the response.
     fn upload(&mut self, mut body: Option<TrackedBody>) -> Option<AbortHandle> {
-        let (mut writer, stream) = (self.writer.take()?, self.stream.clone());
+        let mut writer = self.writer.take()?;
+        let stream = self.stream.clone();
         stream.set_write_timeout(self.idle_timeout);
         let task = tokio::spawn(async move {
             if let Err(SendError::Body(_)) = poll_fn(|cx| writer.poll_message(cx, &mut body)).await

@@ -91,7 +91,9 @@ impl CallerCookies {
     /// Applies the response's `Set-Cookie` to the request's cookies, as the browser will.
     fn change<'r>(&self, seen: &'r SeenRequest, response: &'r HeaderMap) -> SessionChange<'r> {
         let mut cookies = pairs(seen.cookies.as_ref());
-        let (before, mut set, mut cleared) = (self.session(&cookies), None, None);
+        let before = self.session(&cookies);
+        let mut set = None;
+        let mut cleared = None;
         for line in response.get_all(SET_COOKIE) {
             let (name, value) = pair(parts(line).next().unwrap_or_default());
             let at = cookies.iter().position(|(existing, _)| *existing == name);
@@ -104,8 +106,8 @@ impl CallerCookies {
                 cleared = cleared.or(of_session);
             }
         }
-        let (after, client_id) =
-            (self.session(&cookies), self.client_id(seen.id_cookies.as_ref(), before));
+        let after = self.session(&cookies);
+        let client_id = self.client_id(seen.id_cookies.as_ref(), before);
         let is_login =
             after != before && self.logins.contains(seen, response.contains_key(LOCATION));
         SessionChange { seen, before, after, set, cleared, is_login, client_id }
@@ -240,7 +242,8 @@ fn is_cacheable(response: &HeaderMap) -> bool {
 fn clears(set: &HeaderValue) -> bool {
     let mut parts = parts(set).map(pair);
     let is_empty = parts.next().is_none_or(|(_, value)| [&b""[..], b"\"\""].contains(&value));
-    let (mut max_age, mut expires) = (None, None);
+    let mut max_age = None;
+    let mut expires = None;
     for (name, value) in parts {
         let value = str::from_utf8(value).unwrap_or_default();
         if name.eq_ignore_ascii_case(b"max-age") {

@@ -95,7 +95,8 @@ impl ClientIdNeed {
         let ready = Instant::now();
         let mut last = self.last_read.lock().await;
         if last.valid_until.is_none_or(|until| until <= ready) {
-            let (record, sent) = (Arc::clone(record), Instant::now());
+            let record = Arc::clone(record);
+            let sent = Instant::now();
             let read = spawn_blocking(move || record.store.read(&record.key, sent + STORE_TIMEOUT));
             last.valid_until = Some(match read.await {
                 Ok(Ok(found)) => {
@@ -112,12 +113,14 @@ impl ClientIdNeed {
 
 impl Marker {
     fn write(&self) -> Result<(), Error> {
-        let (token, deadline) = (Token::draw()?, Instant::now() + STORE_TIMEOUT);
+        let token = Token::draw()?;
+        let deadline = Instant::now() + STORE_TIMEOUT;
         // If this process dies between the claim and the completion, the unfinished record still
         // serves as the marker, and no operator has to release it.
         let claim = internal_claim(token, MARKER_TTL);
         if let Claimed::Lead(grant) = self.store.claim(&self.key, &claim, deadline)? {
-            let (held, empty) = (Held { token, epoch: grant.epoch }, Response::new(0, b""));
+            let held = Held { token, epoch: grant.epoch };
+            let empty = Response::new(0, b"");
             let _ = self.store.complete(&self.key, held, &empty, MARKER_TTL, deadline)?;
         }
         Ok(())

@@ -103,7 +103,8 @@ impl Observation {
         request: Request<Body>,
     ) -> Response<Body> {
         let (head, body) = request.into_parts();
-        let (rules, request_head) = (self.layer.identity_now(), head.clone());
+        let rules = self.layer.identity_now();
+        let request_head = head.clone();
         let is_write = rules.is_write(&head.method, &head.uri);
         let mut write = OngoingWrite { observation: self, route: is_write.then(|| route(&head)) };
         let seen = self.observe(&head, !http_body::Body::is_end_stream(&body));

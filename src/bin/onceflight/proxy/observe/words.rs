@@ -66,7 +66,8 @@ impl Words {
     /// differences than nonces could explain.
     pub fn differences(&self, other: &Self) -> Option<Differences> {
         const MAX_DIFFERENCES: usize = 64;
-        let (mut all, mut random) = (BTreeSet::new(), BTreeSet::new());
+        let mut all = BTreeSet::new();
+        let mut random = BTreeSet::new();
         let mut position = WordPosition::default();
         for (ours, theirs) in self.0.iter().zip(&other.0) {
             if ours != theirs {

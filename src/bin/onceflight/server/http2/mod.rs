@@ -94,7 +94,9 @@ pub async fn serve(
     let writer = connection.stream.clone();
     let stream = tokio::io::join(MarkFragments::new(connection.open()), writer);
     let mut connection = pin!(http2.serve_connection(TokioIo::new(stream), service));
-    let (mut activity, mut idleness, mut is_closing) = (0, IdleTimer::default(), false);
+    let mut activity = 0;
+    let mut idleness = IdleTimer::default();
+    let mut is_closing = false;
     let serving = poll_fn(|cx| {
         client.task.register(cx.waker());
         if !is_closing && client.can_close() {
