@@ -105,6 +105,11 @@ class PairWithAttributes(Pair):
     pass
 
 
+class SummablePair(Pair):
+    def __radd__(self, other):
+        return self
+
+
 class MutableZone(tzinfo):
     hours = 0
 
@@ -138,7 +143,7 @@ LEAVES = [
     *(int, dict, tuple, Frozen, Colour, Outer.Inner, function, len, lambda: 0, object(), re.compile("a")),
 ]
 RECORDS = [Frozen, FrozenSubclass, PartlyCompared, CustomEquality, Slotted, ExtraSlot, Pair, PairWithAttributes]
-RECORDS += [SlotState, PartialState, ConstructorArguments, PickledItems]
+RECORDS += [SlotState, PartialState, ConstructorArguments, PickledItems, SummablePair]
 
 with contextlib.suppress(ImportError):  # The suites of other platforms and Pythons lack these packages.
     import numpy

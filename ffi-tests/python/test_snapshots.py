@@ -1,6 +1,7 @@
 """Tests that a call which is found by a snapshot of its arguments gets the result of its own key."""
 
 import dataclasses
+import datetime
 import decimal
 import functools
 import itertools
@@ -219,6 +220,25 @@ class DistinctCalls(unittest.TestCase):
         with decimal.localcontext(decimal.Context(capitals=0)):
             load.forget(amount)
             self.assertEqual(load(amount), 2)
+
+
+class Errors(unittest.TestCase):
+    def test_exception_of_a_signal_handler_reaches_the_caller(self):
+        load = numbering()
+        argument = Frozen("tea")
+        indexed(load, argument)
+        # Like the handler of an alarm, this field raises only once.
+        reads = itertools.chain([TimeoutError], itertools.repeat("tea"))
+        with mock.patch.object(Frozen, "a", mock.PropertyMock(side_effect=reads), create=True):
+            self.assertRaises(TimeoutError, load, argument)
+
+    def test_error_in_a_part_that_the_key_omits_is_ignored(self):
+        class ZoneWithoutName(datetime.tzinfo):
+            def utcoffset(self, _):
+                return datetime.timedelta(0)
+
+        load = numbering(key=lambda moment: moment)
+        self.assertEqual(indexed(load, datetime.datetime(2026, 5, 1, tzinfo=ZoneWithoutName())), 1)
 
 
 class Limits(unittest.TestCase):
