@@ -1,0 +1,192 @@
+"""Tests that a dropped upload neither reaches a protected view nor spends its key.
+
+tests/http/conformance covers a client key on every server. These tests add the other ways to protect a view, and to
+read its body.
+"""
+
+import asyncio
+import io
+import uuid
+from types import ModuleType
+
+import fastapi
+import flask
+import pytest
+from django.core.handlers.wsgi import WSGIHandler
+from django.http import HttpResponse
+from django.test import override_settings
+from django.urls import path
+from gunicorn.http.body import Body, LengthReader
+from gunicorn.http.unreader import IterUnreader
+from test_credentials import POLICIES, django_database  # noqa: F401 # pytest finds the fixture by its name.
+from werkzeug.test import create_environ, run_wsgi_app
+
+import onceflight.fastapi
+import onceflight.flask
+from onceflight._once.bodies import MAX_BUFFERED_LEN
+
+NOTE = b"tea" * 1000
+TEXT = "text/plain"
+FORM = "application/x-www-form-urlencoded"
+UPLOAD = "multipart/form-data; boundary=b"
+BODIES = {
+    TEXT: NOTE,
+    FORM: b"note=" + NOTE,
+    UPLOAD: b'--b\r\nContent-Disposition: form-data; name="note"; filename="a"\r\n\r\n%s\r\n--b--\r\n' % NOTE,
+}
+INCOMPLETE = (400, "request-incomplete")
+ACCEPTED = (200, None)
+
+
+class Shop:
+    """An application whose view records the notes that it receives. A policy of None means a view without @once."""
+
+    def __init__(self, folder, policy):
+        self.url = f"sqlite:///{folder}/shop.db"
+        self.path = f"/orders/{uuid.uuid4().hex}"
+        self.policy = policy
+        self.headers = {} if policy in ("lock", "key") else {"Idempotency-Key": "order-7"}
+        self.notes = []
+
+    def protect(self, once, view):
+        return view if self.policy is None else once(**POLICIES[self.policy])(view)
+
+    def post(self, content_type, *, is_dropped=False, length=None):
+        """Sends a body through gunicorn's own stream."""
+        body = BODIES[content_type]
+        length = length or len(body)
+        sent = body[: len(body) // 2] if is_dropped else body
+        environ = create_environ(self.path, method="POST", headers=self.headers)
+        environ.update(CONTENT_TYPE=content_type, CONTENT_LENGTH=str(length))
+        environ["wsgi.input"] = Body(LengthReader(IterUnreader([sent]), length))
+        environ["wsgi.input_terminated"] = True
+        _, status, headers = run_wsgi_app(self.app, environ, buffered=True)
+        return int(status[:3]), headers.get("Onceflight-Problem")
+
+
+class FlaskShop(Shop):
+    def __init__(self, folder, policy, parses_early=False):
+        super().__init__(folder, policy)
+        self.app = flask.Flask("shop")
+        onceflight.flask.Idempotency(self.app, self.url)
+        if parses_early:
+            self.app.before_request(lambda: flask.request.form.get("csrf_token"))
+
+        def view(order):
+            request = flask.request
+            self.app.config["MAX_CONTENT_LENGTH"] = None
+            file = request.files.get("note")
+            self.notes.append(file.read() if file else request.form.get("note", "").encode() or request.data)
+            return ""
+
+        self.app.post("/orders/<order>")(self.protect(onceflight.flask.once, view))
+
+
+def parse_form(get_response):
+    return lambda request: request.POST.get("csrfmiddlewaretoken") or get_response(request)
+
+
+def shorten_body(get_response):
+    def middleware(request):
+        request._body = request.body[:3]
+        request._stream = io.BytesIO(request.body)
+        return get_response(request)
+
+    return middleware
+
+
+class DjangoShop(Shop):
+    def __init__(self, folder, policy, parses_early=False):
+        from onceflight.django import once
+
+        super().__init__(folder, policy)
+
+        def view(request, order):
+            file = request.FILES.get("note")
+            self.notes.append(file.read() if file else request.POST.get("note", "").encode() or request.body)
+            return HttpResponse()
+
+        view.csrf_exempt = not parses_early
+        self.urls = ModuleType("urls")
+        self.urls.urlpatterns = [path("orders/<order>", self.protect(once, view))]
+        self.middleware = [f"{__name__}.parse_form"] if parses_early else []
+
+    def app(self, environ, start_response):
+        middleware = [*self.middleware, "onceflight.django.IdempotencyMiddleware"]
+        with override_settings(ROOT_URLCONF=self.urls, MIDDLEWARE=middleware, ALLOWED_HOSTS=["*"]):
+            return WSGIHandler()(environ, start_response)
+
+
+WSGI_SHOPS = pytest.mark.parametrize("framework", [FlaskShop, DjangoShop])
+
+
+@WSGI_SHOPS
+@pytest.mark.parametrize("policy", [None, *POLICIES])
+@pytest.mark.parametrize("content_type", BODIES)
+@pytest.mark.parametrize("parses_early", [False, True])
+def test_only_the_retry_of_a_dropped_upload_runs(tmp_path, caplog, framework, policy, content_type, parses_early):
+    shop = framework(tmp_path, policy, parses_early)
+    assert shop.post(content_type, is_dropped=True) == INCOMPLETE
+    assert shop.post(content_type) == ACCEPTED
+    assert shop.notes == [NOTE]
+    assert "no valid key" not in caplog.text
+
+
+@WSGI_SHOPS
+def test_an_unprotected_request_is_left_to_the_framework(tmp_path, framework):
+    shop = framework(tmp_path, None)
+    shop.headers = {}
+    assert shop.post(FORM, is_dropped=True) == ACCEPTED
+
+
+@WSGI_SHOPS
+def test_a_decoded_body_may_be_shorter_than_its_length(tmp_path, framework):
+    shop = framework(tmp_path, "client key")
+    shop.headers["Content-Encoding"] = "aes128gcm"
+    assert shop.post(TEXT, length=len(NOTE) + 38) == ACCEPTED
+
+
+def test_a_django_middleware_may_replace_the_body(tmp_path):
+    shop = DjangoShop(tmp_path, "client key")
+    shop.middleware = [f"{__name__}.shorten_body"]
+    assert shop.post(TEXT) == ACCEPTED
+    assert shop.notes == [b"tea"]
+
+
+@pytest.mark.parametrize(("policy", "expected"), [("lock", ACCEPTED), ("key", INCOMPLETE)])
+def test_only_a_view_without_a_key_streams_a_large_body(tmp_path, policy, expected):
+    assert FlaskShop(tmp_path, policy).post(TEXT, length=MAX_BUFFERED_LEN + 1) == expected
+
+
+def test_a_flask_view_that_raises_the_size_limit_reads_no_partial_body(tmp_path):
+    shop = FlaskShop(tmp_path, "client key")
+    shop.app.config["MAX_CONTENT_LENGTH"] = 10
+    assert shop.post(TEXT, is_dropped=True) == (400, None)
+    assert shop.post(TEXT) == ACCEPTED
+    assert shop.notes == [NOTE]
+
+
+def test_fastapi_rejects_a_dropped_upload(tmp_path):
+    shop = Shop(tmp_path, "client key")
+    app = fastapi.FastAPI()
+    app.add_middleware(onceflight.fastapi.IdempotencyMiddleware, db=shop.url)
+
+    async def view(order: str, request: fastapi.Request):
+        shop.notes.append(await request.body())
+
+    app.post("/orders/{order}")(shop.protect(onceflight.fastapi.once, view))
+
+    async def post(last_message):
+        headers = {**shop.headers, "Content-Length": str(len(NOTE)), "Host": "shop.example"}
+        scope = {"type": "http", "method": "POST", "path": shop.path, "query_string": b""}
+        scope["headers"] = [(name.lower().encode(), value.encode()) for name, value in headers.items()]
+        incoming = asyncio.Queue()
+        outgoing = asyncio.Queue()
+        incoming.put_nowait({"type": "http.request", "body": NOTE[:7], "more_body": True})
+        incoming.put_nowait(last_message)
+        await app(scope, incoming.get, outgoing.put)
+        return outgoing.get_nowait()["status"]
+
+    assert asyncio.run(post({"type": "http.disconnect"})) == 400
+    assert asyncio.run(post({"type": "http.request", "body": NOTE[7:]})) == 200
+    assert shop.notes == [NOTE]
