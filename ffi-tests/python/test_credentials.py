@@ -338,6 +338,35 @@ def test_a_guest_whose_load_balancer_cookie_has_changed(tmp_path, app, first_rel
         assert (shop.buy(client, None, key, GUEST_COOKIES), shop.sales) == (REPLAY, 1)
 
 
+@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize("old_release", [None, "stores", "replays"])
+def test_a_cleared_session_admits_no_stranger(tmp_path, policy, old_release):
+    """Release 0.1.4 lacks the check, so either process of a mixed deployment has to apply it alone."""
+    shop = Shop(tmp_path, None)
+    app = flask.Flask("shop")
+    app.secret_key = "of a test"
+    onceflight.flask.Idempotency(app, shop.url)
+
+    @app.post("/orders/<order>")
+    @onceflight.flask.once(**POLICIES[policy])
+    def buy(order):
+        flask.session.clear()
+        return shop.sell(flask.request.headers)
+
+    def release_that(role):
+        without_check = mock.patch.object(Reader, "_fits_any_stranger", return_value=False)
+        return without_check if role == old_release else contextlib.nullcontext()
+
+    cookies = "session=" + app.session_interface.get_signing_serializer(app).dumps({"order": 7})
+    with wsgi_client(app) as client:
+        with release_that("stores"):
+            assert shop.buy(client, None, cookies=cookies) == VOUCHER
+        with release_that("replays"):
+            assert shop.buy(client, None) == WITHHELD
+            assert shop.buy(client, None, cookies=cookies) == REPLAY
+    assert shop.sales == 1
+
+
 def test_new_digests_change_nothing_for_an_earlier_release(tmp_path):
     """Release 0.1.2 reads only the digests without a prefix, and the one of the headers."""
     shop, stored, digests = Shop(tmp_path, None, "X-Partner-Key"), [], Reader.digests
