@@ -3,20 +3,27 @@
     python3 framework_target.py (django | django-async | flask | fastapi) (once | plain)
 
 With `plain`, the view has no @once. Django's middleware and Flask's extension then honour a key by themselves, and
-FastAPI uses `onceflight.asgi`. The options are those of wsgi_target.py that @once supports.
+FastAPI uses `onceflight.asgi`. The options are those of wsgi_target.py that @once supports. The view applies the
+origin's `x-session` header to the framework's own session (see the suite's test_sessions.py).
 """
 
 import socket
 import sys
+import uuid
+from functools import partial
 from urllib.parse import quote
 
 import asgi_target
 import wsgi_target
 
+from onceflight._once import leases, work
+
 ALLOWED_ORIGINS = ["https://shop.example", "https://shop.example.org"]
 METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"]
 # The framework applies the CORS policy, so the origin must not see these headers.
 NOT_FORWARDED = {*wsgi_target.HOPS, "origin", "onceflight-attempt"}
+SECRET_KEY = "of a test"
+SESSION_COOKIE = "shop_session"
 
 config = wsgi_target.options()
 forward = asgi_target.Forward(config["origin"])
@@ -25,11 +32,51 @@ options = {
     **({"keep_for": config["ttl_ms"] / 1000} if "ttl_ms" in config else {}),
     "ignore_fields": config.get("ignore_fields", ()),
 }
+# These limits are constants in @once.
+if "lease_ms" in config:
+    leases.LEASE = config["lease_ms"] / 1000
+if "max_response" in config:
+    work.MAX_RESPONSE_LEN = work.MAX_MYSQL_RESPONSE_LEN = config["max_response"]
+# A view waits for a locked SQLite file for as long as its own connection does, and tries again until `wait` ends.
+sqlite_options = {}
+if "store_timeout_ms" in config and config["store"].startswith("sqlite:"):
+    options["wait"] = sqlite_options["timeout"] = config["store_timeout_ms"] / 1000
 
 
-def call_origin(method, path, query, headers, body):
+def call_origin(method, path, query, headers, body, change_session, execution=None):
     passed = {name: value.encode("latin-1") for name, value in headers if name.lower() not in NOT_FORWARDED}
-    return forward.ask(None, method, quote(path) + (f"?{query}" if query else ""), passed, body)
+    target = quote(path) + (f"?{query}" if query else "")
+    status, fields, content = forward.ask(execution, method, target, passed, body)
+    if change := dict(fields).get("x-session"):
+        change_session(change)
+        fields = [field for field in fields if field[0] != "set-cookie"]
+    return status, fields, content
+
+
+def change_cookie_session(session, render_form, change):
+    """Changes a session of Flask or Starlette."""
+    if change == "logout":
+        session.clear()
+    elif change == "form":
+        render_form()
+    else:
+        session["user_id" if change == "login" else "cart"] = uuid.uuid4().hex
+
+
+def change_django_session(request, change):
+    from django.contrib import auth
+    from django.template import Context
+
+    from onceflight.django.templatetags.onceflight import idempotency_key
+
+    if change == "login":
+        auth.login(request, auth.get_user_model().objects.create(username=uuid.uuid4().hex))
+    elif change == "logout":
+        auth.logout(request)
+    elif change == "form":
+        idempotency_key(Context({"request": request}))
+    else:
+        request.session["cart"] = uuid.uuid4().hex
 
 
 def is_upload(content_type):
@@ -42,7 +89,7 @@ def engine():
 
     kind, _, rest = config["store"].partition(":")
     schemes = {"sqlite": "sqlite:///", "postgres": "postgresql+psycopg:", "mysql": "mysql+mysqldb:"}
-    return create_engine(schemes[kind] + rest, pool_size=8, max_overflow=64)
+    return create_engine(schemes[kind] + rest, pool_size=8, max_overflow=64, connect_args=sqlite_options)
 
 
 def by_uvicorn(app):
@@ -53,20 +100,24 @@ def by_uvicorn(app):
 
 def flask(has_once):
     from flask import Flask, Response, request
+    from flask import session as cookie_session
     from flask_cors import CORS
     from sqlalchemy.orm import scoped_session, sessionmaker
 
-    from onceflight.flask import Idempotency, once
+    from onceflight.flask import Idempotency, idempotency_key, once
 
     class Bare(Response):
         default_mimetype = None
 
     def view(path):
         query, body = request.query_string.decode(), request.get_data()
-        status, headers, content = call_origin(request.method, request.path, query, request.headers.items(), body)
+        arguments = request.method, request.path, query, request.headers.items(), body
+        change_session = partial(change_cookie_session, cookie_session, idempotency_key)
+        status, headers, content = call_origin(*arguments, change_session)
         return Bare(content, status, headers)
 
     app, session = Flask("shop"), scoped_session(sessionmaker(engine()))
+    app.config.update(SECRET_KEY=SECRET_KEY, SESSION_COOKIE_NAME=SESSION_COOKIE)
     app.teardown_appcontext(lambda error: session.remove())
     app.add_url_rule("/<path:path>", "view", once(view) if has_once else view, methods=METHODS)
     CORS(app, origins=ALLOWED_ORIGINS, always_send=False, vary_header=False)
@@ -79,15 +130,17 @@ def fastapi(has_once):
     from fastapi.middleware.cors import CORSMiddleware
     from fastapi.responses import StreamingResponse
     from sqlalchemy.orm import Session
+    from starlette.middleware.sessions import SessionMiddleware
 
     from onceflight import asgi
-    from onceflight.fastapi import IdempotencyMiddleware, once
+    from onceflight.fastapi import IdempotencyMiddleware, idempotency_key, once
 
-    async def view(request, path, session):
+    async def view(request, path, session, user):
         body = b"" if is_upload(request.headers.get("content-type", "")) else await request.body()
         arguments = request.method, request.scope["path"], request.url.query, request.headers.items(), body
+        change_session = partial(change_cookie_session, request.session, partial(idempotency_key, request))
         status, headers, content = await asgi_target.asyncio.wrap_future(
-            forward.threads.submit(call_origin, *arguments)
+            forward.threads.submit(call_origin, *arguments, change_session, request.scope.get(asgi.EXECUTION))
         )
         is_buffered = isinstance(content, bytes)
         response = Response(content, status) if is_buffered else StreamingResponse(forward.pieces(content), status)
@@ -98,14 +151,20 @@ def fastapi(has_once):
         with Session(database) as session:
             yield session
 
+    async def current_user(request: Request):
+        return request.session.get("user_id")
+
     app, database = FastAPI(), engine()
     view.__annotations__ = {"request": Request, "path": str, "session": Session}
-    view.__defaults__ = (Depends(sessions),)
+    view.__defaults__ = (Depends(sessions), Depends(current_user))
     app.add_api_route("/{path:path}", once(view) if has_once else view, methods=METHODS)
     app.add_middleware(CORSMiddleware, allow_origins=ALLOWED_ORIGINS, allow_methods=METHODS)
     if has_once:
         app.add_middleware(IdempotencyMiddleware, **options)
-    by_uvicorn(app if has_once else wsgi_target.idempotency(asgi.Idempotency, config, app))
+    app.add_middleware(SessionMiddleware, secret_key=SECRET_KEY, session_cookie=SESSION_COOKIE)
+    if not has_once:
+        app.add_middleware(partial(wsgi_target.idempotency, asgi.Idempotency, config))
+    by_uvicorn(app)
 
 
 urlpatterns = []
@@ -113,14 +172,18 @@ urlpatterns = []
 
 def cors(get_response):
     """A minimal equivalent of django-cors-headers."""
+    from django.utils.deprecation import MiddlewareMixin
 
-    def allow(request):
-        response = get_response(request)
-        if request.headers.get("Origin") in ALLOWED_ORIGINS:
-            response["Access-Control-Allow-Origin"] = request.headers["Origin"]
-        return response
+    class Cors(MiddlewareMixin):
+        def process_response(self, request, response):
+            if request.headers.get("Origin") in ALLOWED_ORIGINS:
+                response["Access-Control-Allow-Origin"] = request.headers["Origin"]
+            return response
 
-    return allow
+    return Cors(get_response)
+
+
+cors.async_capable = True
 
 
 def django(has_once, is_async=False):
@@ -130,8 +193,19 @@ def django(has_once, is_async=False):
     settings.configure(
         ALLOWED_HOSTS=["*"],
         ROOT_URLCONF="__main__",
-        INSTALLED_APPS=["onceflight.django"],
-        MIDDLEWARE=["__main__.cors", "onceflight.django.IdempotencyMiddleware"][is_async:],
+        INSTALLED_APPS=[
+            "django.contrib.auth",
+            "django.contrib.contenttypes",
+            "django.contrib.sessions",
+            "onceflight.django",
+        ],
+        SECRET_KEY=SECRET_KEY,
+        MIDDLEWARE=[
+            "__main__.cors",
+            "django.contrib.sessions.middleware.SessionMiddleware",
+            "django.contrib.auth.middleware.AuthenticationMiddleware",
+            "onceflight.django.IdempotencyMiddleware",
+        ],
         ONCEFLIGHT={name.upper(): value for name, value in options.items()},
         DATABASES={
             "default": {
@@ -141,6 +215,7 @@ def django(has_once, is_async=False):
                 "PASSWORD": url.password or "",
                 "HOST": url.host or "",
                 "PORT": url.port or "",
+                "OPTIONS": sqlite_options,
             }
         },
     )
@@ -157,7 +232,8 @@ def django(has_once, is_async=False):
     def view(request):
         body = b"" if is_upload(request.content_type) else request.body
         query = request.META["QUERY_STRING"]
-        status, headers, content = call_origin(request.method, request.path, query, request.headers.items(), body)
+        arguments = request.method, request.path, query, request.headers.items(), body
+        status, headers, content = call_origin(*arguments, partial(change_django_session, request))
         if isinstance(content, bytes):
             response = HttpResponse(content, status=status, content_type="text/plain")
         else:

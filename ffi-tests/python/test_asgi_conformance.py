@@ -16,12 +16,10 @@ class Conformance(test_wsgi_conformance.Suite, unittest.TestCase):
             self.skipTest("no uvicorn and hypercorn")
 
     def test_uvicorn(self):
-        """It hangs up on clients that close their side, as they do in what it lacks."""
-        self.passes(self.python, "uvicorn", "keep_alive", "chunks")
+        self.passes(self.python, "uvicorn")
 
     def test_in_memory(self):
-        """What is lost there leaves no checkpoint."""
-        self.passes(self.python, "uvicorn", "keep_alive", "chunks", "checkpoints", store="memory:")
+        self.passes(self.python, "uvicorn", store="memory:", brief=["Checkpoints."])
 
     def test_hypercorn(self):
         self.passes(self.python, "hypercorn")

@@ -28,6 +28,10 @@ import support  # noqa: F401 # This puts the package on the path.
 import onceflight.fastapi
 import onceflight.flask
 from onceflight import asgi, wsgi
+from onceflight._once.bodies import Body
+from onceflight._once.callers import caller_of
+from onceflight._once.naming import Head, NamedRequest
+from onceflight._once.options import Options
 from onceflight._once.readers import Reader
 
 VOUCHER = "VOUCHER-123"
@@ -365,6 +369,16 @@ def test_a_cleared_session_admits_no_stranger(tmp_path, policy, old_release):
             assert shop.buy(client, None) == WITHHELD
             assert shop.buy(client, None, cookies=cookies) == REPLAY
     assert shop.sales == 1
+
+
+def test_a_django_session_cookie_changes_neither_the_name_nor_the_provider_key():
+    """Otherwise the retry of a request from release 0.1.4 would be charged again."""
+    head = Head("POST", "https", "shop.example", "/orders", "", {}.get)
+    request = NamedRequest(Options(), head, Body(), caller_of("ada"), GUESSABLE_KEY, None)
+    before = (request.name, request.operation)
+    request.link_to_session_cookie("a-session-id", GUESSABLE_KEY)
+    assert (request.name, request.operation) == before
+    assert b"a-session-id" not in request.alias.key
 
 
 def test_new_digests_change_nothing_for_an_earlier_release(tmp_path):

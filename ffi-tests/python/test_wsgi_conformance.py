@@ -10,10 +10,10 @@ from capi import LIBRARY, PATIENCE, ROOT
 from stores import ALL
 
 SUITE = ROOT / "tests" / "http" / "conformance"
-# Not how a server reads requests: that is the server's.
-CASES = "answers checkpoints credentials keys origins outcomes pages payloads progress unique store streams".split()
+# Every kind of server runs these cases without --all, because each reads the caller and the body in its own way.
+SAFETY = ["Credentials.", "Sessions.", "test_half_a_body"]
 # The library decides the rules. Without --all these cases are left, in which a middleware has to carry something over.
-CARRIED = """
+CARRIED = SAFETY + """
     test_01_many_clients test_04_what_no_header test_05_several test_07_another_route test_09_another test_10_another_payload
     test_13_the_query test_13_an_upload test_30_ test_31_ Origins. test_clients_never_see test_a_browser_gets test_18_others
     test_19_the_work_goes_on test_a_stream_is_kept test_a_stream_is_finished test_truncated_event_stream
@@ -30,12 +30,13 @@ COMMON = """
 class Suite:
     target = None  # the server's file
 
-    def passes(self, python, server, *lacks, store="sqlite:", brief=CARRIED):
-        """What raises is a 500, said by the server. And nobody tells a query that is empty."""
-        left_out, names = ([], [f"test_{it}." for it in CASES]) if ALL else (["repetitions"], brief)
-        lacks = ",".join(["panics", "empty_query", "trailers", *left_out, *lacks])
+    def passes(self, python, server, profile=None, store="sqlite:", brief=CARRIED):
+        """The seed is fixed, because other malformed requests would mostly test the server's own parser."""
+        flags = ["--target", profile or server.replace(" ", "-"), "--store", store, "--seed", "1"]
+        flags += [] if ALL else ["--brief"]
+        names = [] if ALL else brief
         done = subprocess.run(
-            [sys.executable, str(SUITE), "--store", store, "--lacks", lacks, *names, "--", python, str(self.target), *server.split()],
+            [sys.executable, str(SUITE), *flags, *names, "--", python, str(self.target), *server.split()],
             env=dict(wsgi_servers.os.environ, ONCEFLIGHT_LIBRARY=LIBRARY), timeout=20 * PATIENCE,
             stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace",
         )  # fmt: skip
@@ -47,11 +48,11 @@ class Conformance(Suite, unittest.TestCase):
     target = Path(__file__).with_name("wsgi_target.py")
 
     def test_the_standard_librarys_server(self):
-        self.passes(sys.executable, "wsgiref", "keep_alive", "chunks")
+        self.passes(sys.executable, "wsgiref")
 
     @unittest.skipIf(ALL, "the test above has these cases")
     def test_what_the_middlewares_have_in_common(self):
-        self.passes(sys.executable, "wsgiref", "keep_alive", "chunks", brief=COMMON)
+        self.passes(sys.executable, "wsgiref", brief=COMMON)
 
     def test_waitress(self):
         python = wsgi_servers.python()

@@ -9,6 +9,7 @@ x-leave is left as a checkpoint before the origin is asked, its x-leave-late aft
 import http.client
 import json
 import os
+import re
 import socketserver
 import sys
 import threading
@@ -94,6 +95,8 @@ class Forward:
         except (OSError, http.client.HTTPException) as error:
             connection.close()
             return 502, [("Content-Type", "text/plain")], f"{error!r}\n".encode()
+        if answer.getheader("x-then") == "panic":
+            raise RuntimeError("the origin told the handler to fail")
         told = [(name, value) for name, value in answer.getheaders() if name.lower() not in HOPS]
         if "x-leave-late" in headers:
             told.append(("x-left", leave(execution, headers["x-leave-late"])))
@@ -136,6 +139,15 @@ class Threaded(socketserver.ThreadingMixIn, WSGIServer):
 
 
 class Quiet(WSGIRequestHandler):
+    def parse_request(self):
+        """Rejects an invalid length, as production servers do. The applications, and Django itself, would raise."""
+        if not super().parse_request():
+            return False
+        is_valid = re.fullmatch(r"[0-9]{1,9}", self.headers.get("Content-Length", "0"))
+        if not is_valid:
+            self.send_error(400)
+        return bool(is_valid)
+
     def log_message(self, *_):
         pass
 

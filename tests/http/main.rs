@@ -46,14 +46,14 @@ use std::process::Command;
 
 /// Runs the suite with these flags. Its output is shown if the test fails.
 fn conforms(flags: &[&str]) {
-    conforms_with(flags, "streams,trailers,cors", &mut Command::new("python3"));
+    conforms_with(flags, "core", &mut Command::new("python3"));
 }
 
-fn conforms_with(flags: &[&str], lacks: &str, command: &mut Command) {
+fn conforms_with(flags: &[&str], target: &str, command: &mut Command) {
     let output = command
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/http/conformance"))
         .args(flags)
-        .args(["--lacks", lacks])
+        .args(["--target", target])
         .arg("--")
         .arg(test_support::example!("http_target"))
         .output()
@@ -83,8 +83,7 @@ fn layer() {
     let mut command = Command::new("python3");
     // The target's handler returns only buffered responses. `tests/layers` covers streams and
     // trailers.
-    let lacks = "streams,trailers";
-    conforms_with(&["--store", "memory:"], lacks, command.env("ONCEFLIGHT_TARGET_LAYER", "1"));
+    conforms_with(&["--store", "memory:"], "layer", command.env("ONCEFLIGHT_TARGET_LAYER", "1"));
 }
 
 #[test]

@@ -3,10 +3,18 @@
 use std::env;
 use std::process::Command;
 
+/// The documented ways to identify callers, apart from the default one. The suite's `profiles.py`
+/// has their flags.
+const OTHER_MODES: [&str; 3] = ["proxy-caller-cookie", "proxy-scope-header", "proxy-unique-keys"];
+
 fn conforms(flags: &[&str]) {
+    conforms_as("proxy", flags);
+}
+
+fn conforms_as(target: &str, flags: &[&str]) {
     let suite = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/http/conformance");
     let output = Command::new("python3")
-        .args([suite, "--target", "proxy"])
+        .args([suite, "--target", target])
         .args(flags)
         .args(["--", env!("CARGO_BIN_EXE_onceflight"), "proxy"])
         .output()
@@ -26,6 +34,22 @@ fn conforms_over(variable: &str) {
 #[test]
 fn with_keys_in_memory() {
     conforms(&["--store", "memory:"]);
+}
+
+#[test]
+fn callers_in_other_modes() {
+    let flags =
+        ["--store", "memory:", "Credentials.", "Sessions.", "Unique.", "test_09", "test_30"];
+    for mode in OTHER_MODES {
+        conforms_as(mode, &flags);
+    }
+}
+
+#[test]
+fn in_other_modes() {
+    for mode in OTHER_MODES {
+        conforms_as(mode, &["--store", "sqlite:"]);
+    }
 }
 
 #[test]

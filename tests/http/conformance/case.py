@@ -7,7 +7,8 @@ import unittest
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
-from client import Reply
+from client import Gone, Reply
+from differences import Difference
 from origin import PATIENCE, Answer, Origin
 
 # What clients call the service, whichever of its servers they get to.
@@ -40,7 +41,8 @@ __all__ = ["Answer", "Case", "PATIENCE", "World", "needs"]
 class World:
     """The origin, the store, and the servers that are running."""
 
-    def __init__(self, target, store, send, seed):
+    def __init__(self, target, store, send, seed, is_brief):
+        self.is_brief = is_brief
         self.target, self.store, self.send = target, store, send
         self.seed = random.randrange(1 << 32) if seed is None else seed
         self.origin = Origin()
@@ -71,6 +73,7 @@ def needs(*features):
     """Skips a case on servers that lack an option, and on stores that can't do something."""
 
     def mark(case):
+        assert not isinstance(case, type), "only a single case may be skipped"
         case.needs = features
         return case
 
@@ -84,8 +87,9 @@ class Case(unittest.TestCase):
     maxDiff = None
 
     def setUp(self):
-        method = getattr(self, self._testMethodName)
-        self.skip_without(*getattr(method, "needs", ()))
+        for feature in self.needs:
+            if not self.has(feature):
+                self.skipTest(f"no {feature}")
         self.key = uuid.uuid4().hex
         self.path = f"/{self._testMethodName}/{self.key[:8]}"
         self.threads = ThreadPoolExecutor(64)
@@ -93,23 +97,36 @@ class Case(unittest.TestCase):
 
     origin = property(lambda self: self.world.origin)
     store = property(lambda self: self.world.store)
+    needs = property(lambda self: getattr(getattr(self, self._testMethodName), "needs", ()))
+    principal = property(lambda self: self.world.target.profile.principal)
+
+    @property
+    def has_unique_key(self):
+        """Whether this case's key is executed once across all callers."""
+        return self.key.count("-") == 4 or self.differs(Difference.UNIQUE_KEYS)
+
+    @property
+    def cookies_own_key(self):
+        """Whether this case's key is executed separately for other cookies."""
+        return self.differs(Difference.COOKIES_IDENTIFY_CALLER) and not self.has_unique_key
 
     def has(self, feature):
         return feature not in self.world.target.lacks and getattr(self.store, feature, True) is not False
 
-    def skip_without(self, *features):
-        for feature in features:
-            if not self.has(feature):
-                self.skipTest(f"no {feature}")
+    def differs(self, difference):
+        return difference in self.world.target.profile.differences
+
+    def require(self, options):
+        self.assertEqual([name for name in options if not self.has(name)], [], "declare these options with @needs")
 
     def some(self, values):
         """All values of a rule; the first and the last for a server that only passes them on."""
-        return values if self.has("repetitions") else [values[0], values[-1]]
+        return [values[0], values[-1]] if self.world.is_brief else values
 
     def server(self, **options):
         """One with these options, that other cases use too."""
-        self.skip_without(*options)
-        if not self.has("repeats"):  # then these change nothing
+        self.require(options)
+        if self.differs(Difference.FAILURE_BLOCKS):  # then these change nothing
             options = {name: value for name, value in options.items() if name not in ("hold", "at_most_once")}
         row = next((row for row in TOGETHER if options and options.items() <= row.items()), options)
         return self.world.shared({name: value for name, value in row.items() if self.has(name)})
@@ -120,7 +137,7 @@ class Case(unittest.TestCase):
 
     def own_server(self, **options):
         """One of this case's own, to be killed."""
-        self.skip_without(*options)
+        self.require(options)
         return self.world.start(options)
 
     def freeze(self, server):
@@ -147,6 +164,12 @@ class Case(unittest.TestCase):
         if "header" not in more:
             more.setdefault("key", self.key)
         return self.send("POST", path, **more)
+
+    def outcome(self, **more):
+        """Retries until the first request has finished, and returns the reply."""
+        while (reply := self.post(**more)).header("onceflight-problem") == "in-progress":
+            pass
+        return reply
 
     def head(self):
         """How a POST with this case's key begins, byte by byte; a length is still to be said."""
@@ -202,6 +225,18 @@ class Case(unittest.TestCase):
         self.assertTrue(told["type"].endswith(kind), told)
         self.assertTrue(told["title"] and told["detail"])
         return told
+
+    def is_blocked(self, path=None, **more):
+        """Asserts that a retry is rejected, because the only execution has an unknown outcome."""
+        self.problem(self.post(path, **more), 409, "outcome-unknown")
+        self.executed(1, path)
+
+    def has_crashed(self, send):
+        """Returns whether the request's handler died. A server then hangs up, or responds with 500."""
+        try:
+            return send().status == 500
+        except Gone:
+            return True
 
     def passes(self, reply, seconds=None):
         """That it says when to try again."""

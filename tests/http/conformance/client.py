@@ -1,5 +1,6 @@
 """Clients that aren't ours."""
 
+import errno
 import http.client
 import socket
 import subprocess
@@ -21,16 +22,21 @@ class Reply:
 
     def header(self, name):
         """The first of that name, as text; "" if there is none."""
-        return next((value.decode("latin-1") for field, value in self.fields if field == name.encode()), "")
+        return next((value.decode("latin-1") for field, value in self.application_fields if field == name.encode()), "")
 
     @property
     def replayed(self):
         return self.header("idempotent-replayed") == "true"
 
     @property
+    def application_fields(self):
+        """The fields without the proxy's own cookies, which differ for each client."""
+        return [pair for pair in self.fields if pair[0] != b"set-cookie" or not pair[1].startswith(b"onceflight")]
+
+    @property
     def essence(self):
         """What has to be the same in a replay."""
-        kept = [pair for pair in self.fields if pair[0] not in PASSING]
+        kept = [pair for pair in self.application_fields if pair[0] not in PASSING]
         return self.status, kept, self.body
 
 
@@ -81,15 +87,19 @@ def dial(address):
     return socket.create_connection((host, int(port)), timeout=PATIENCE)
 
 
-def raw(address, request):
+def raw(address, request, half_close=True):
     """Sends bytes and that there are no more, and returns all that comes. Whoever never closes hangs."""
     with dial(address) as connection:
         said = b""
         try:
             connection.sendall(request)
-            connection.shutdown(socket.SHUT_WR)
+            if half_close:  # Some servers take this for a disconnect, and send no response.
+                connection.shutdown(socket.SHUT_WR)
             while chunk := connection.recv(65536):
                 said += chunk
         except ConnectionError:
             pass  # it had heard enough
+        except OSError as error:
+            if error.errno != errno.ENOTCONN:  # A reset can also arrive just before the half-close.
+                raise
         return said

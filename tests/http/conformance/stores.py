@@ -24,10 +24,12 @@ class Store:
 
 
 class Memory(Store):
+    name = "memory-store"
     shared = lasting = False
 
 
 class Sqlite(Store):
+    name = "sqlite-store"
     can_be_down = can_be_written = True
 
     def __init__(self, url, directory):
@@ -70,6 +72,9 @@ class Sqlite(Store):
 
 class Servers(Store):
     """Servers of `scripts/servers.sh`, frozen and thawed."""
+
+    name = "network-store"
+    can_be_down = True
 
     def __init__(self, url, *names):
         super().__init__(url)

@@ -14,6 +14,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from case import Answer, Case, needs
+from differences import Difference
 
 FILE = json.loads(Path(__file__).with_name("answers.json").read_text())
 
@@ -32,26 +33,30 @@ def one_of_each_kind():
 
 
 class Answers(Case):
-    @needs("repeats")
     def test_what_becomes_of_the_key(self):
-        self.each(self.rows(), self.server())
+        self.each(self.rows(), self.server(), at_most_once=self.differs(Difference.FAILURE_BLOCKS))
 
     @needs("at_most_once")
     def test_what_becomes_of_the_key_at_most_once(self):
         """The option affects only unknown outcomes, so one row of each other outcome is enough."""
         rows = self.rows()
         others = [next(row for row in rows if row["key"] == key) for key in ("replayed", "free")]
-        # A server that never repeats skips the case above, so it gets all rows here.
-        chosen = others + [row for row in rows if row["key"] == "unknown"] if self.has("repeats") else rows
+        chosen = others + [row for row in rows if row["key"] == "unknown"]
         self.each(chosen, self.server(at_most_once=True), at_most_once=True)
 
-    def rows(self):
-        return FILE["answers"] if self.has("repetitions") else one_of_each_kind()
+    @needs("trailers")
+    def test_what_becomes_of_the_key_after_trailers(self):
+        rows = self.rows(with_trailers=True)
+        self.each(rows, self.server())
+        self.key += "-at-most-once"
+        self.each(rows, self.server(at_most_once=True), at_most_once=True)
+
+    def rows(self, with_trailers=False):
+        rows = one_of_each_kind() if self.world.is_brief else FILE["answers"]
+        return [row for row in rows if ("trailers" in row["answer"]) == with_trailers]
 
     def each(self, rows, server, at_most_once=False):
         for number, row in enumerate(rows):
-            if "trailers" in row["answer"] and not self.has("trailers"):
-                continue
             with self.subTest(row["why"]):
                 self.becomes(row, f"{self.key}-{number}", server, at_most_once)
 

@@ -1,7 +1,6 @@
 """What an execution leaves for the next one of its key."""
 
 from case import Answer, Case, needs
-from client import Gone
 
 LEASE = 400  # milliseconds; one that is waited for
 
@@ -30,12 +29,11 @@ class Checkpoints(Case):
     @needs("checkpoints", "panics")
     def test_a_panic_leaves_it(self):
         self.origin.answers(self.path, Answer(headers=[(b"x-then", b"panic")]), Answer(201))
-        with self.assertRaises(Gone):
-            self.leave("charged")
+        self.assertTrue(self.has_crashed(lambda: self.leave("charged")))
         self.told(self.post(), body=b"execution 2")
         self.found(None, "charged")
 
-    @needs("checkpoints", "lasting", "repetitions")
+    @needs("checkpoints", "lasting")
     def test_a_dead_process_leaves_it(self):
         mortal, other = self.own_server(lease_ms=LEASE), self.server()
         with self.origin.holding(self.path):
@@ -55,7 +53,7 @@ class Checkpoints(Case):
         self.told(self.post(), body=b"execution 4")
         self.found(None, "one", "one", "two")
 
-    @needs("checkpoints", "lasting", "repetitions")
+    @needs("checkpoints", "lasting")
     def test_26_a_late_execution_leaves_nothing(self):
         """It was frozen, and another took over, which failed in its turn."""
         self.origin.answers(self.path, Answer(201), Answer(500), Answer(201))

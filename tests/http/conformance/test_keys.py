@@ -4,6 +4,7 @@ import json
 from base64 import b64encode
 
 from case import Answer, Case, needs
+from differences import Difference
 from client import raw
 
 LONGEST = "k" * 255
@@ -113,8 +114,11 @@ class Keys(Case):
         self.problem(self.post(headers=[("X-Idempotency-Key", '"another"')]), 400, "key-invalid")
         self.executed(1)
 
-    @needs("required")
     def test_02_required_but_missing(self):
+        if self.differs(Difference.KEY_IS_OPTIONAL):
+            for method in ["POST", "POST", "PATCH"]:
+                self.told(self.send(method))
+            return self.executed(3)
         for method in ["POST", "PATCH"]:
             self.problem(self.send(method), 400, "key-missing")
         self.executed(0)
@@ -126,8 +130,12 @@ class Keys(Case):
         self.problem(missing, 400, "key-missing")
         self.assertEqual(missing.header("link"), '<https://example.org/keys>; rel="help"')
 
-    @needs("keyless_put")
     def test_03_optional_and_missing(self):
+        if self.differs(Difference.EVERY_WRITE_NEEDS_KEY):
+            self.told(self.send("GET"))
+            for method in ["PUT", "DELETE"]:
+                self.problem(self.send(method), 400, "key-missing")
+            return self.executed(1)
         for method in ["GET", "PUT", "DELETE"]:
             self.told(self.send(method))
         self.executed(3)
@@ -189,7 +197,7 @@ class Keys(Case):
     @needs("can_be_written")
     def test_08_credentials_arent_stored(self):
         secret = f"Bearer {self.key}-secret"
-        self.told(self.post(headers=[("Authorization", secret)]))
+        self.told(self.post(headers=[(self.principal, secret)]))
         contents = self.store.contents()
         self.assertIn(self.key.encode(), contents)
         self.assertNotIn(secret.encode(), contents)
@@ -197,17 +205,21 @@ class Keys(Case):
     def test_09_another_principal_has_other_keys(self):
         def as_(name):
             credentials = b64encode(f"{name}:word".encode()).decode()
-            return self.post(headers=[("Authorization", f"Basic {credentials}")])
+            return self.post(headers=[(self.principal, f"Basic {credentials}")])
 
         ada, bob = as_("ada"), as_("bob")
         self.told(ada, body=b"execution 1")
+        if self.differs(Difference.UNIQUE_KEYS):
+            self.problem(bob, 409, "carried-out")
+            self.problem(self.post(), 409, "carried-out")
+            self.replays(as_("ada"), ada)
+            return self.executed(1)
         self.told(bob, body=b"execution 2")
         self.told(self.post(), body=b"execution 3")
         self.replays(as_("ada"), ada)
         self.replays(as_("bob"), bob)
         self.executed(3)
 
-    @needs("hosts")
     def test_09_another_host_has_other_keys(self):
         def at(host):
             return self.post(headers=[("Host", host)])
@@ -240,7 +252,7 @@ class Keys(Case):
     def test_10_how_a_body_is_sent_doesnt_count(self):
         first = self.post(body=b"0123456789")
         chunked = b"Transfer-Encoding: chunked\r\n\r\n3\r\n012\r\n7;a=b\r\n3456789\r\n0\r\n\r\n"
-        said = raw(self.server().address, self.head() + chunked)
+        said = raw(self.server().address, self.head() + b"Connection: close\r\n" + chunked, half_close=False)
         self.assertIn(b"idempotent-replayed: true\r\n", said.lower())
         self.assertIn(first.body, said)
         self.executed(1)
@@ -257,10 +269,12 @@ class Keys(Case):
         self.replays(self.post(f"{self.path}?to=ada"), first)
         self.executed(1)
 
-    @needs("empty_query")
     def test_13_an_empty_query_isnt_none(self):
         first = self.post()
-        self.problem(self.post(f"{self.path}?"), 422, "key-reused")
+        if self.differs(Difference.NO_EMPTY_QUERY):
+            self.replays(self.post(f"{self.path}?"), first)
+        else:
+            self.problem(self.post(f"{self.path}?"), 422, "key-reused")
         self.replays(self.post(), first)
 
     @needs("payload_field")
@@ -310,8 +324,8 @@ class Keys(Case):
         self.replays(self.post(f"{self.path}?a", body=b"b"), first)
 
     def test_14_a_principal_cant_reach_into_the_route(self):
-        self.told(self.post("/b", headers=[("Authorization", f"{self.key}POST/a")]))
-        self.assertFalse(self.post("/a/b", headers=[("Authorization", f"{self.key}")]).replayed)
+        self.told(self.post("/b", headers=[(self.principal, f"{self.key}POST/a")]))
+        self.assertFalse(self.post("/a/b", headers=[(self.principal, f"{self.key}")]).replayed)
 
     def test_16_the_payload_still_counts_after_completion(self):
         with self.origin.holding(self.path):

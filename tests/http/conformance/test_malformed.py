@@ -5,9 +5,10 @@ import re
 
 from client import raw
 from case import Case
+from differences import Difference
 
 ROUNDS = 150
-STATUS = re.compile(rb"HTTP/1\.1 (\d{3}) [^\r\n]*\r\n((?:[^\r\n]+\r\n)*)\r\n")
+STATUS = re.compile(rb"HTTP/1\.[01] (\d{3}) [^\r\n]*\r\n((?:[^\r\n]+\r\n)*)\r\n")
 
 
 class Malformed(Case):
@@ -16,20 +17,45 @@ class Malformed(Case):
         draw = random.Random(self.world.seed)
         server = self.own_server()
         before, answered = self.origin.count(), 0
+        unanswered = 0
+        is_python = self.differs(Difference.PYTHON_SERVER)
         for number in range(ROUNDS):
             request = self.request(draw, number)
             said = raw(server.address, request)
             answers = [it for it in STATUS.findall(said) if it[0] != b"100"]
             with self.subTest(request=request[:400], said=said[:400]):
-                self.assertTrue(answers or not said, "not HTTP")
+                self.assertTrue(answers or not said or is_python, "not HTTP")
+                unanswered += not answers
                 for status, fields in answers:
-                    self.assertIn(status[:1], b"24")
+                    if not (is_python and status == b"501"):  # The server lacks this transfer coding.
+                        self.assertIn(status[:1], b"24")
                     answered += status[:1] == b"2" and b"idempotent-replayed" not in fields.lower()
         # Who is told of an execution has had one, and nobody is executed who isn't told.
-        self.assertEqual(self.origin.count() - before, answered)
+        # uvicorn doesn't respond after a half-close, though, and wsgiref sends no status line in HTTP/0.9.
+        executed = self.origin.count() - before
+        self.assertGreaterEqual(executed, answered)
+        self.assertLessEqual(executed, answered + unanswered if is_python else answered)
         self.told(self.post(at=server))
         self.assertNotIn("panicked", server.said())
         self.assertIsNone(server.process.poll())
+
+    def test_half_a_body_leaves_the_key_free(self):
+        upload = b'--b\r\nContent-Disposition: form-data; name="note"; filename="a"\r\n\r\n%s\r\n--b--\r\n'
+        for content_type, template in [
+            ("application/json", b'{"note": "%s"}'),
+            ("application/x-www-form-urlencoded", b"note=%s"),
+            ("multipart/form-data; boundary=b", upload),
+        ]:
+            body = template % (b"tea" * 1000)
+            for sent in [0, len(body) // 2]:
+                with self.subTest(content_type, sent=sent):
+                    self.path += "/next"
+                    fields = f"Content-Type: {content_type}\r\nContent-Length: {len(body)}\r\n\r\n"
+                    said = raw(self.server().address, self.head() + fields.encode() + body[:sent])
+                    # A server need not respond to a client that has disconnected.
+                    self.assertIn([status for status, _ in STATUS.findall(said)], ([], [b"400"]))
+                    self.told(self.post(body=body, headers=[("Content-Type", content_type)]), body=b"execution 1")
+                    self.executed(1)
 
     def request(self, draw, number):
         """A good request, with some of its bytes, lines or lengths changed."""
@@ -42,6 +68,8 @@ class Malformed(Case):
             b"Content-Length: %d" % len(body),
             b"X-Other: " + (self.bytes(draw) if draw.random() < 0.2 else b"1"),
         ]
+        if self.differs(Difference.PYTHON_SERVER):
+            lines.append(b"Connection: close")  # Hypercorn keeps a half-closed connection for five seconds.
         for _ in range(draw.choice([0, 0, 1, 1, 2, 3])):
             draw.choice([self.garble, self.double, self.drop, self.misstate])(draw, lines)
         if draw.random() < 0.1:

@@ -1,6 +1,7 @@
 """Headers for pages of other origins (CORS), and for a onceflight proxy in front of the server."""
 
-from case import Answer, Case, needs
+from case import Answer, Case
+from differences import Difference
 from origin import PAGES
 
 ALLOWED = "access-control-allow-origin"
@@ -10,15 +11,16 @@ class Origins(Case):
     def by(self, page, **more):
         return self.post(headers=[("Origin", page)], **more)
 
-    @needs("cors")
     def test_a_page_reads_replays_and_refusals_whoever_asked_first(self):
         self.assertEqual(self.by(PAGES[0]).header(ALLOWED), PAGES[0])
         for page in reversed(PAGES):
             replay, refusal = self.by(page), self.by(page, body=b"another payload")
             self.told(replay, replayed=True)
             self.problem(refusal, 422, "key-reused")
-            for reply in replay, refusal:
-                self.assertEqual([value for name, value in reply.fields if name == ALLOWED.encode()], [page.encode()])
+            # The stored header is valid for the page that sent the first request.
+            for reply, is_stored in (replay, page == PAGES[0]), (refusal, False):
+                expected = [] if self.differs(Difference.NO_CORS) and not is_stored else [page.encode()]
+                self.assertEqual([value for name, value in reply.fields if name == ALLOWED.encode()], expected)
         self.executed(1)
 
     def test_a_replay_has_no_grant_of_another_page(self):

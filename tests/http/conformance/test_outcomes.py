@@ -1,7 +1,7 @@
 """What is answered again, and what isn't: items 30 to 38."""
 
-from client import Gone
 from case import BODY, Answer, Case, needs
+from differences import Difference
 
 BYTES = bytes(range(256))
 
@@ -13,7 +13,6 @@ LATER = [(b"retry-after", b"1")]
 
 
 class Outcomes(Case):
-    @needs("any_header")
     def test_30_status_headers_and_body_byte_by_byte(self):
         headers = [
             (b"content-type", b"application/octet-stream"),
@@ -21,7 +20,7 @@ class Outcomes(Case):
             (b"location", b"/payments/1"),
             (b"set-cookie", b"b=2; Path=/"),
             (b"x-empty", b""),
-            (b"set-cookie", b"a=3"),
+            (b"set-cookie", b"a=3" if self.has("repeated_cookie") else b"c=3"),
             (b"etag", b'"4f2c81"'),
         ]
         self.origin.answers(self.path, Answer(202, headers, BYTES))
@@ -29,7 +28,7 @@ class Outcomes(Case):
         first = self.post(headers=cookies)
         self.told(first, status=202, body=BYTES)
         for name in {name for name, _ in headers}:
-            told = [value for field, value in first.fields if field == name]
+            told = [value for field, value in first.application_fields if field == name]
             self.assertEqual(told, [value for field, value in headers if field == name])
         for _ in range(3):
             self.replays(self.post(headers=cookies), first)
@@ -48,17 +47,19 @@ class Outcomes(Case):
         def post(cookies):
             return self.post(headers=[("Cookie", cookies)] if cookies else [])
 
-        self.origin.answers(self.path, Answer(headers=[(b"set-cookie", b"session=1")]))
+        self.origin.answers(self.path, Answer(headers=[(b"set-cookie", b"session=1")]), Answer())
         self.assertEqual(post("cart=7; _ga=1").header("set-cookie"), "session=1")
         for cookies, session in [("cart=7", "session=1"), ("_ga=2; cart=7", "session=1"), ("cart=8", ""), ("", "")]:
             with self.subTest(cookies=cookies):
                 again = post(cookies)
-                if session or self.world.target.any_cookies:
+                if session:
                     self.told(again, replayed=True, body=b"execution 1")
+                elif self.cookies_own_key:
+                    self.told(again)
                 else:
                     self.problem(again, 409, "carried-out")
                 self.assertEqual(again.header("set-cookie"), session)
-        self.executed(1)
+        self.executed(3 if self.cookies_own_key else 1)
 
     def test_31_an_empty_body(self):
         for status in [200, 204, 303]:
@@ -128,7 +129,6 @@ class Outcomes(Case):
             first = self.post(path)
             self.replays(self.post(path), first)
 
-    @needs("repeats")
     def test_35_an_application_decides_for_one_response(self):
         for status, keep, attempts in [
             (201, b"no", [1, 1]),
@@ -140,6 +140,10 @@ class Outcomes(Case):
             with self.subTest(status=status, keep=keep):
                 path = f"{self.path}/{keep.decode().split()[-1]}"
                 self.origin.answers(path, Answer(status, [(b"Onceflight-Keep", keep)]))
+                if keep == b"unknown" and self.differs(Difference.FAILURE_BLOCKS):
+                    self.told(self.post(path))
+                    self.is_blocked(path)
+                    continue
                 for number, _ in enumerate([1, 2], 1):
                     reply = self.post(path)
                     self.told(reply, status=status, replayed=number > len(attempts))
@@ -179,7 +183,6 @@ class Outcomes(Case):
                     self.told(self.post(path, at=server), status=status, replayed=again)
                 self.executed(executions, path)
 
-    @needs("repeats")
     def test_36_a_failure_is_executed_again_as_another_attempt(self):
         for status in self.some(MAYBE):
             with self.subTest(status=status):
@@ -187,17 +190,22 @@ class Outcomes(Case):
                 self.origin.answers(path, Answer(status), Answer(status), Answer(201))
                 self.told(self.post(path), status=status)
                 self.problem(self.post(path, body=b"another payload"), 422, "key-reused")
+                if self.differs(Difference.FAILURE_BLOCKS):
+                    self.is_blocked(path)
+                    continue
                 self.told(self.post(path), status=status)
                 third = self.post(path)
                 self.told(third, body=b"execution 3")
                 self.replays(self.post(path), third)
                 self.attempts(path, 1, 2, 3)
 
-    @needs("repeats")
     def test_36_a_refusal_after_a_lost_attempt_frees_nothing(self):
         """Else a card is charged, its answer is lost, the retry is declined, and another card is charged, too."""
         self.origin.answers(self.path, Answer(hangs_up=True), Answer(402), Answer(201))
         self.told(self.post(body=b"card A"), status=502)
+        if self.differs(Difference.FAILURE_BLOCKS):
+            self.problem(self.post(body=b"card B"), 422, "key-reused")
+            return self.is_blocked(body=b"card A")
         self.told(self.post(body=b"card A"), status=402)
         self.problem(self.post(body=b"card B"), 422, "key-reused")
         third = self.post(body=b"card A")
@@ -226,7 +234,6 @@ class Outcomes(Case):
             self.told(self.post(path, at=server), status=status)
             self.told(self.post(path, at=server), body=b"execution 2")
 
-    @needs("shares_failures")
     def test_36_a_failure_is_shared_with_those_who_wait(self):
         """Nothing tells when a request has begun to wait. So more and more refused ones follow it, until one had."""
         for status in [429, 500]:
@@ -244,6 +251,10 @@ class Outcomes(Case):
                 failed = [reply for reply in replies if reply.status == status]
                 self.assertEqual(sum(not reply.replayed for reply in failed), 1)
                 self.assertTrue(all(reply.header("x-why") == "tired" for reply in failed))
+                if self.differs(Difference.FAILURE_NOT_SHARED):
+                    others = [reply.status for reply in replies if reply.status != status]
+                    self.assertEqual(others, [201 if status == 429 else 409] * 3)
+                    break
                 if len(failed) > 1:
                     break
             else:
@@ -252,8 +263,9 @@ class Outcomes(Case):
     @needs("panics")
     def test_37_a_handler_that_panics_has_maybe_happened(self):
         self.origin.answers(self.path, Answer(headers=[(b"x-then", b"panic")]), Answer(201))
-        with self.assertRaises(Gone):
-            self.post()
+        self.assertTrue(self.has_crashed(self.post))
+        if self.differs(Difference.FAILURE_BLOCKS):
+            return self.is_blocked()
         second = self.post()
         self.told(second, body=b"execution 2")
         self.replays(self.post(), second)
@@ -265,9 +277,12 @@ class Outcomes(Case):
         with self.origin.holding(self.path):
             waiting = [self.later(self.post) for _ in range(8)]
             self.origin.wait_for(self.path, 1)
-        lost = [reply for reply in waiting if reply.exception()]
-        told = [reply.result() for reply in waiting if not reply.exception()]
+        lost = [reply for reply in waiting if self.has_crashed(reply.result)]
+        told = [reply.result() for reply in waiting if reply not in lost]
         self.assertEqual((len(lost), len(told)), (1, 7))
+        if self.differs(Difference.FAILURE_BLOCKS):
+            self.assertEqual({reply.status for reply in told}, {409})
+            return self.is_blocked()
         self.assertEqual({reply.body for reply in told}, {b"execution 2"})
         self.executed(2)
 
@@ -275,15 +290,15 @@ class Outcomes(Case):
     def test_37_or_is_held(self):
         server = self.server(hold=True)
         self.origin.answers(self.path, Answer(headers=[(b"x-then", b"panic")]))
-        with self.assertRaises(Gone):
-            self.post(at=server)
+        self.assertTrue(self.has_crashed(lambda: self.post(at=server)))
         self.problem(self.post(at=server), 409, "outcome-unknown")
         self.executed(1)
 
-    @needs("repeats")
     def test_37_an_origin_that_hangs_up_has_maybe_happened(self):
         self.origin.answers(self.path, Answer(hangs_up=True), Answer(201))
         self.told(self.post(), status=502)
+        if self.differs(Difference.FAILURE_BLOCKS):
+            return self.is_blocked()
         self.told(self.post(), body=b"execution 2")
         self.attempts(self.path, 1, 2)
 

@@ -1,6 +1,7 @@
 """A browser whose request is rejected gets an HTML page instead of the problem document."""
 
-from case import Case, needs
+from case import Case
+from differences import Difference
 
 BROWSER = ("Accept", "text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,*/*;q=0.8")
 
@@ -14,9 +15,12 @@ class Pages(Case):
         for part in says:
             self.assertIn(part, text)
 
-    @needs("required")
     def test_a_browser_gets_a_page(self):
-        self.page(self.send("POST", headers=[BROWSER]), 400, "You haven’t been charged.")
+        keyless = self.send("POST", f"{self.path}/keyless", headers=[BROWSER])
+        if self.differs(Difference.KEY_IS_OPTIONAL):
+            self.told(keyless)
+        else:
+            self.page(keyless, 400, "You haven’t been charged.")
         self.page(self.post(header=b"a b", headers=[BROWSER]), 400, "You haven’t been charged.")
         first = self.post(headers=[BROWSER])
         self.told(first)
@@ -34,7 +38,6 @@ class Pages(Case):
             self.passes(reply)
         self.told(first.result())
 
-    @needs("required")
     def test_programs_get_the_document(self):
         for accept in ["*/*", "application/json, text/plain, */*", "application/problem+json, text/html;q=0.9"]:
-            self.problem(self.send("POST", headers=[("Accept", accept)]), 400, "key-missing")
+            self.problem(self.post(header=b"a b", headers=[("Accept", accept)]), 400, "key-invalid")

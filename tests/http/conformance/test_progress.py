@@ -1,6 +1,7 @@
 """Several at once, and processes that die: items 18 to 29."""
 
 from case import Answer, Case, needs
+from differences import Difference
 from client import dial, raw
 
 LEASE = 400  # milliseconds; one that is waited for
@@ -9,7 +10,7 @@ BEAT = 1200  # one that a heartbeat keeps up even on a machine that stalls for a
 
 class Progress(Case):
     def test_18_fifty_at_once_are_one_execution(self):
-        replies = self.at_once(50 if self.has("repetitions") else 16, lambda _: self.post())
+        replies = self.at_once(16 if self.world.is_brief else 50, lambda _: self.post())
         self.one_led(replies)
 
     @needs("shared")
@@ -21,7 +22,8 @@ class Progress(Case):
     @needs("keep_alive")
     def test_18_twice_on_one_connection(self):
         request = self.whole()
-        said = raw(self.server().address, request + request).lower()
+        last = request.replace(b"\r\n", b"\r\nConnection: close\r\n", 1)
+        said = raw(self.server().address, request + last, half_close=False).lower()
         self.assertEqual(said.count(b"http/1.1 201"), 2, said)
         self.assertEqual(said.count(b"idempotent-replayed: true"), 1)
         self.assertEqual(said.count(b"execution 1"), 2)
@@ -67,7 +69,7 @@ class Progress(Case):
             self.passes(self.post(at=server), seconds=7)
         self.told(first.result())
 
-    @needs("shared", "repetitions")
+    @needs("shared")
     def test_19_and_20_in_progress_elsewhere(self):
         here, there = self.server(wait_ms=20), self.own_server(wait_ms=20)
         with self.origin.holding(self.path):
@@ -111,12 +113,14 @@ class Progress(Case):
             self.origin.wait_for(self.path, 1)
             mortal.kill()
             self.assertIsNotNone(lost.exception())
+        if self.differs(Difference.FAILURE_BLOCKS):
+            return self.is_blocked(at=other)
         self.told(self.post(at=other), body=b"execution 2")
         self.told(self.post(at=other), replayed=True, body=b"execution 2")
         self.executed(2)
         self.rises()
 
-    @needs("lasting", "hold", "repetitions")
+    @needs("lasting", "hold")
     def test_24_or_for_ever_if_it_is_held(self):
         mortal = self.own_server(lease_ms=LEASE, hold=True)
         other = self.server(hold=True)
@@ -129,9 +133,11 @@ class Progress(Case):
         self.problem(self.post(at=other, body=b"999"), 422, "key-reused")
         self.executed(1)
 
-    @needs("lasting", "repetitions")
+    @needs("lasting")
     def test_26_a_late_leader_changes_nothing(self):
         """It was frozen, and another took over. Its client has what it did; everybody else what is kept."""
+        if self.differs(Difference.FAILURE_BLOCKS):
+            return self.nobody_takes_over()
         late, other = self.own_server(lease_ms=LEASE), self.server()
         with self.origin.holding(self.path):
             first = self.later(self.post, at=late)
@@ -147,7 +153,7 @@ class Progress(Case):
         self.executed(2)
         self.rises()
 
-    @needs("lasting", "endless_lease", "repetitions")
+    @needs("lasting", "endless_lease")
     def test_28_a_lease_can_be_for_ever(self):
         mortal, other = self.own_server(lease_ms=0), self.server(lease_ms=0, wait_ms=LEASE)
         with self.origin.holding(self.path):
@@ -164,6 +170,20 @@ class Progress(Case):
         for status in [201, 500, 503, 201, 201]:
             self.told(self.post(at=server), status=status)
         self.rises()
+
+    def nobody_takes_over(self):
+        """Asserts that a frozen leader keeps its key beyond its lease, and still stores its response."""
+        late = self.own_server(lease_ms=LEASE)
+        other = self.own_server(wait_ms=2 * LEASE)
+        with self.origin.holding(self.path):
+            first = self.later(self.post, at=late)
+            self.origin.wait_for(self.path, 1)
+            self.freeze(late)
+            self.told(self.post(at=other), 409)
+        late.thaw()
+        self.told(first.result(), body=b"execution 1")
+        self.replays(self.post(at=other), first.result())
+        self.executed(1)
 
     def one_led(self, replies):
         """That one request was executed, and the others were told the same."""

@@ -3,13 +3,14 @@
 import contextlib
 
 from case import STORE_TIMEOUT, Answer, Case, needs
+from differences import Difference
 
 
 class Store(Case):
     def brief(self, **options):
         return self.server(store_timeout_ms=STORE_TIMEOUT, **options)
 
-    @needs("can_be_down", "store_timeout_ms")
+    @needs("can_be_down", "store_timeout_ms", "optional")
     def test_03_without_a_key_no_store_is_asked(self):
         server = self.brief(optional=True)
         with self.store.down():
@@ -26,8 +27,12 @@ class Store(Case):
                 first = self.later(self.post, at=server)
                 self.origin.wait_for(self.path, 1)
                 down.enter_context(self.store.down())
-            self.told(first.result(), body=b"execution 1")
-        again = self.post(at=server)
+            if self.differs(Difference.COMMITS_WITH_RESPONSE):
+                self.told(first.result(), 500)
+            else:
+                self.told(first.result(), body=b"execution 1")
+        # A view settles its key in the background, which may take longer than a retry waits.
+        again = self.outcome(at=server)
         if again.status == 409:
             self.problem(again, 409, "outcome-unknown")
         else:  # the store was frozen, and took it when it thawed
@@ -59,7 +64,7 @@ class Store(Case):
 
     @needs("can_be_down", "store_timeout_ms")
     def test_44_a_store_that_is_down(self):
-        server = self.brief(optional=True)
+        server = self.brief()
         with self.store.down():
             reply = self.post(at=server)
             self.problem(reply, 503, "unavailable")

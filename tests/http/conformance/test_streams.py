@@ -4,6 +4,7 @@ import http.client
 import threading
 
 from case import BODY, HOST, PATIENCE, Answer, Case, needs
+from differences import Difference
 
 KINDS = [b"text/event-stream", b"application/x-ndjson", b"text/plain"]
 WORDS = [b"data: %d\n\n" % number for number in range(40)]
@@ -27,12 +28,6 @@ class Streams(Case):
         response = connection.getresponse()
         self.assertEqual(response.read(len(WORDS[0])), WORDS[0])
         return connection, response
-
-    def outcome(self, **more):
-        """Retries until the first request has finished, and returns the reply."""
-        while (reply := self.post(**more)).header("onceflight-problem") == "in-progress":
-            pass
-        return reply
 
     @needs("streams")
     def test_a_stream_is_kept_when_it_ends(self):
@@ -75,8 +70,11 @@ class Streams(Case):
         self.problem(self.outcome(at=server), 409, "outcome-unknown")
         self.executed(1)
 
-    @needs("streams", "repeats")
+    @needs("streams")
     def test_truncated_event_stream_is_executed_again(self):
         self.begin(KINDS[1], [None])
         self.goes_on.set()
-        self.told(self.outcome(), body=b"execution 2")
+        if self.differs(Difference.FAILURE_BLOCKS):
+            self.problem(self.outcome(), 409, "outcome-unknown")
+        else:
+            self.told(self.outcome(), body=b"execution 2")

@@ -4,40 +4,40 @@ from __future__ import annotations
 
 import uuid
 
-from case import BODY, Answer, Case, needs
+from case import BODY, Answer, Case
+from differences import Difference
 
 from client import Reply
-
-ADA, RENEWED = ("Authorization", "Bearer ada-1"), ("Authorization", "Bearer ada-2")
 
 
 class Unique(Case):
     def setUp(self) -> None:
         super().setUp()
         self.key = str(uuid.uuid4())
+        self.ada = (self.principal, "Bearer ada-1")
+        self.renewed = (self.principal, "Bearer ada-2")
 
     def order(self, *headers: tuple[str, str], body: bytes = BODY) -> Reply:
         reply: Reply = self.post(headers=headers, body=body)
         return reply
 
     def test_an_order_is_executed_once_whatever_has_changed(self) -> None:
-        first = self.order(ADA)
-        for headers in [RENEWED], [], [("Cookie", "sid=ada")]:
+        first = self.order(self.ada)
+        for headers in [self.renewed], [], [("Cookie", "sid=ada")]:
             for body in BODY, b"another":
                 self.problem(self.order(*headers, body=body), 409, "carried-out")
-        self.replays(self.order(ADA, ("Cookie", "balancer=2")), first)
-        self.problem(self.order(ADA, body=b"another"), 422, "key-reused")
+        self.replays(self.order(self.ada, ("Cookie", "balancer=2")), first)
+        self.problem(self.order(self.ada, body=b"another"), 422, "key-reused")
         self.executed(1)
 
     def test_uuid_is_case_insensitive(self) -> None:
-        self.order(ADA)
-        self.assertIn(self.post(key=self.key.upper(), headers=[ADA]).status, (201, 409))
+        self.order(self.ada)
+        self.assertIn(self.post(key=self.key.upper(), headers=[self.ada]).status, (201, 409))
         self.executed(1)
 
-    @needs("any_case")
     def test_uppercase_uuid_is_replayed(self) -> None:
-        first = self.order(ADA)
-        self.replays(self.post(key=self.key.upper(), headers=[ADA]), first)
+        first = self.order(self.ada)
+        self.replays(self.post(key=self.key.upper(), headers=[self.ada]), first)
 
     def test_response_is_replayed_only_to_the_same_cookies(self) -> None:
         first = self.order(("Cookie", "sid=ada; _ga=1"))
@@ -59,11 +59,14 @@ class Unique(Case):
         self.executed(1)
 
     def test_only_one_concurrent_caller_gets_the_response(self) -> None:
-        replies = self.at_once(8, lambda number: self.order(("Authorization", f"Bearer {number}")))
+        replies = self.at_once(8, lambda number: self.order((self.principal, f"Bearer {number}")))
         self.assertEqual(sorted(reply.status for reply in replies), [201, *[409] * 7])
         self.executed(1)
 
     def test_a_hash_of_an_order_belongs_to_its_caller(self) -> None:
         self.key = str(uuid.uuid5(uuid.NAMESPACE_URL, self.path))
-        self.told(self.order(ADA), body=b"execution 1")
-        self.told(self.order(RENEWED), body=b"execution 2")
+        self.told(self.order(self.ada), body=b"execution 1")
+        if self.differs(Difference.UNIQUE_KEYS):
+            self.problem(self.order(self.renewed), 409, "carried-out")
+        else:
+            self.told(self.order(self.renewed), body=b"execution 2")
