@@ -75,6 +75,8 @@ class Sessions(Case):
         reply = self.order(cookies)
         if self.differs(Difference.DELETES_SESSIONS):
             self.problem(reply, 409, "carried-out")
+            # The client must keep its cookie, or the next retry would come from a stranger.
+            self.problem(self.order(cookies_after(reply, cookies)), 409, "carried-out")
         else:
             self.told(reply, replayed=True, body=b"execution 1")
         self.executed(1)
