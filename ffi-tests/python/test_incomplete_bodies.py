@@ -8,6 +8,7 @@ import asyncio
 import io
 import uuid
 from types import ModuleType
+from unittest import mock
 
 import fastapi
 import flask
@@ -23,7 +24,7 @@ from werkzeug.test import create_environ, run_wsgi_app
 
 import onceflight.fastapi
 import onceflight.flask
-from onceflight._once.bodies import MAX_BUFFERED_LEN
+from onceflight._once import wsgi_input
 
 NOTE = b"tea" * 1000
 TEXT = "text/plain"
@@ -153,9 +154,28 @@ def test_a_django_middleware_may_replace_the_body(tmp_path):
     assert shop.notes == [b"tea"]
 
 
-@pytest.mark.parametrize(("policy", "expected"), [("lock", ACCEPTED), ("key", INCOMPLETE)])
-def test_only_a_view_without_a_key_streams_a_large_body(tmp_path, policy, expected):
-    assert FlaskShop(tmp_path, policy).post(TEXT, length=MAX_BUFFERED_LEN + 1) == expected
+@WSGI_SHOPS
+@pytest.mark.parametrize("content_type", BODIES)
+def test_a_large_body_is_left_to_the_view_and_fails_at_its_end(tmp_path, monkeypatch, framework, content_type):
+    monkeypatch.setattr(wsgi_input, "MAX_BUFFERED_LEN", 10)
+    shop = framework(tmp_path, "key")
+    # A form without files is always read in advance, because it may be a poll.
+    assert shop.post(content_type, is_dropped=True) == (INCOMPLETE if content_type == FORM else (400, None))
+    assert shop.post(content_type) == ACCEPTED
+    assert shop.notes == [NOTE]
+
+
+@pytest.mark.parametrize(
+    ("framework", "authenticator"),
+    [
+        (FlaskShop, "onceflight.flask.Idempotency.user"),
+        (DjangoShop, "onceflight.django.requests.user_of_rest_framework"),
+    ],
+)
+def test_a_dropped_upload_is_not_authenticated(tmp_path, framework, authenticator):
+    with mock.patch(authenticator, return_value=None) as authenticate:
+        assert framework(tmp_path, "client key").post(TEXT, is_dropped=True) == INCOMPLETE
+    authenticate.assert_not_called()
 
 
 def test_a_flask_view_that_raises_the_size_limit_reads_no_partial_body(tmp_path):
