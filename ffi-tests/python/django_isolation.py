@@ -7,11 +7,14 @@ from types import SimpleNamespace
 from unittest import mock, skipUnless
 
 from django.contrib.admin.models import ADDITION, LogEntry
+from django.contrib.auth.backends import ModelBackend
 from django.contrib.auth.models import Group, User
 from django.db import DatabaseError, OperationalError, connection, transaction
+from django.db.models import Prefetch
 from django.utils import timezone
 from django.utils.functional import SimpleLazyObject
 from django_api import STYLES, Api, authenticator_of, query
+from rest_framework.authentication import SessionAuthentication
 from rest_framework.exceptions import AuthenticationFailed
 from rest_framework.permissions import BasePermission
 
@@ -68,6 +71,21 @@ class OutdatedUsers(Api):
                 self.use_level(level)
                 self.assertEqual(self.post(self.prepare(load_user, spend_credit, style)).json(), "spent")
 
+    def test_the_view_loads_a_sessions_user_in_its_transaction(self):
+        def get_user(user_id):
+            user = User.objects.get(pk=user_id)
+            if not connection.in_atomic_block:
+                on_another_connection(spend_credit)
+            return user
+
+        self.use_level(self.protecting_levels[-1])
+        self.client.force_login(self.ada)
+        for style in STYLES:
+            with self.subTest(style), mock.patch.object(ModelBackend, "get_user", side_effect=get_user):
+                User.objects.update(last_name="unspent")
+                path = self.serve(style, [SessionAuthentication])
+                self.assertEqual(self.client.post(path, headers={"Idempotency-Key": "k1"}).json(), "spent")
+
     def test_a_race_causes_no_second_run_if_the_row_could_change_anyway(self):
         self.use_level(self.weak_level)
         self.post(self.prepare(load_user, spend_credit))
@@ -88,9 +106,17 @@ class OutdatedUsers(Api):
             self.assertTrue(user.is_active)
             return user
 
+        def on_djangos_request():
+            (request,) = self.authenticate.call_args.args
+            request._request.account = User.objects.get()
+
         LogEntry.objects.create(user=self.ada, action_flag=ADDITION)
+        self.ada.groups.create(name="customers")
         tokens = {
             "relation": LogEntry.objects.select_related("user").get,
+            "prefetched": Group.objects.prefetch_related("user_set").get,
+            "prefetched list": Group.objects.prefetch_related(Prefetch("user_set", to_attr="accounts")).get,
+            "Django's request": on_djangos_request,
             "dict": lambda: {"account": User.objects.get()},
             "tuple": load_user,
             "attribute": lambda: SimpleNamespace(account=User.objects.get()),
