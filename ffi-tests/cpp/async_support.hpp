@@ -58,9 +58,7 @@ class Call {
 public:
     Call(const onceflight::Dispatcher &dispatcher, const onceflight::Table &table, const onceflight::Request &request)
     {
-        const auto reply = std::make_shared<std::promise<std::string>>();
-        reply_ = reply->get_future();
-        const auto handler = [reply](const auto &result) { reply->set_value(describe(result)); };
+        const auto handler = [sender = sender_](const auto &result) { sender->set_value(describe(result)); };
         std::promise<std::unique_ptr<onceflight::Promise<T>>> started;
         started_ = started.get_future();
         auto work = [started = std::move(started)](onceflight::Promise<T> promise) mutable {
@@ -78,7 +76,8 @@ public:
 
 private:
     std::future<std::unique_ptr<onceflight::Promise<T>>> started_;
-    std::future<std::string> reply_;
+    std::shared_ptr<std::promise<std::string>> sender_ = std::make_shared<std::promise<std::string>>();
+    std::future<std::string> reply_ = sender_->get_future();
     onceflight::Wait wait_;
 };
 

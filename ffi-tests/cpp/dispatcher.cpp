@@ -5,6 +5,8 @@
 #include <array>
 
 #ifndef WITHOUT_FORK
+#include <signal.h>
+
 #include "../c/child.h"
 #endif
 
@@ -312,12 +314,28 @@ void forked_child_leaves_the_parents_callers_alone()
         CHECK(Call<>(*parent.dispatcher, Table(), "key").reply() == "ONCEFLIGHT_E_FORKED");
         CHECK(!parent.follower.cancel());
         parent.dispatcher.reset();
-        CHECK(!parent.follower.has_reply());
+        parent.promise.reset();
+        CHECK(!parent.follower.has_reply() && !parent.leader.has_reply());
         first_result_reaches_callbacks_and_threads();
     };
     CHECK(failures_in_child(child, &flight) == 0);
     flight.promise->set_value("done");
     CHECK(flight.follower.reply() == "shared done");
+}
+
+// A process that the work starts would inherit a blocked signal.
+void handlers_have_the_programs_signal_mask()
+{
+    std::promise<bool> is_blocked;
+    Flight flight;
+    const auto on_result = [&](Answer) {
+        sigset_t mask;
+        pthread_sigmask(SIG_BLOCK, nullptr, &mask);
+        is_blocked.set_value(sigismember(&mask, SIGTERM));
+    };
+    run(*flight.dispatcher, flight.table, flight.key, nullptr, on_result, nullptr);
+    flight.promise->set_value("done");
+    CHECK(!is_blocked.get_future().get());
 }
 
 void exception_from_a_handler_terminates()
@@ -352,9 +370,11 @@ int main(int argc, char **argv)
 #ifndef WITHOUT_FORK
         RUN(exception_from_a_handler_terminates);
         RUN(forked_child_leaves_the_parents_callers_alone);
+        RUN(handlers_have_the_programs_signal_mask);
 #else
         SKIP(exception_from_a_handler_terminates);
         SKIP(forked_child_leaves_the_parents_callers_alone);
+        SKIP(handlers_have_the_programs_signal_mask);
 #endif
         RUN(handler_may_own_the_promise);
         RUN(table_run_still_caches_a_future);
