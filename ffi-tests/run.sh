@@ -62,7 +62,7 @@ core)
     c_tests="core_build ${c_tests/ http_limits}" durable_tests=
     ;;
 user-thread)
-    flags+=" -O0 -fsanitize=thread"
+    flags+=" -O0 -fsanitize=thread -Wno-tsan" # GCC warns about the fences in Asio.
     export TSAN_OPTIONS="suppressions=$root/include/tsan.supp halt_on_error=1 die_after_fork=0"
     c_builds=c11:shared cpp_builds=c++17:shared linkage=shared
     faults=race:data.race
@@ -74,7 +74,7 @@ address)
     faults="overflow:heap-buffer-overflow leak:LeakSanitizer"
     ;;
 thread)
-    flags+=" -fsanitize=thread"
+    flags+=" -fsanitize=thread -Wno-tsan" # GCC warns about the fences in Asio.
     export TSAN_OPTIONS="suppressions=$here/tsan.supp halt_on_error=1 die_after_fork=0"
     gcc -O1 -fno-builtin -c "$here/c/tsan_shim.c" -o "$work/tsan_shim.o" || exit 2
     static="$work/tsan_shim.o $static"
@@ -195,6 +195,9 @@ durable_programs() {
 
 examples() {
     local as client
+    if [[ $mode == @(|all|core) ]]; then # Asio is slow to compile, and the sanitizers already run cpp/asio.cpp.
+        build c++20:$linkage "$root/examples/cpp/asio_server.cpp" && check asio_server $limit "$program"
+    fi
     build c11:$linkage "$here/c/server_test.c" || return
     client=$program # server_test.c documents its arguments.
     for as in $c_builds; do
