@@ -8,8 +8,9 @@ use super::out::Out;
 use super::settle::limited_bytes;
 use super::table::{onceflight_lead, onceflight_table, table_ref};
 use crate::error::{Error, ErrorKind};
-use crate::platform::dylib;
+use crate::platform::{clock, dylib};
 use crate::response::{Object, Response};
+use crate::table::internal::lead_id;
 
 /// Completes a lead with an object instead of bytes. Other callers read it with
 /// onceflight_response_object.
@@ -64,10 +65,17 @@ pub unsafe extern "C" fn onceflight_complete_object_for(
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
         let (out, table) = unsafe { (Out::reset(followers, 0, "followers")?, table_ref(table)?) };
-        let (memory, ttl) =
-            (table.memory_for_objects()?, (ttl_ms != ONCEFLIGHT_DEFAULT).then(|| duration(ttl_ms)));
-        out.put(memory.complete_object(lead, response_with_object(object, destroy)?, ttl, weight)?
-            as u64);
+        let memory = table.memory_for_objects()?;
+        let ttl = (ttl_ms != ONCEFLIGHT_DEFAULT).then(|| duration(ttl_ms));
+        let object = pinned_object(object, destroy)?;
+        // An object that is neither shared nor cached needs no response.
+        if memory.table.complete_fast(lead_id(lead), ttl.map(clock::span)) {
+            // SAFETY: a successful completion transfers the object, and no response was created.
+            unsafe { object.destroy() };
+            return Ok(ONCEFLIGHT_OK);
+        }
+        let response = Response::with_object(0, &[], object);
+        out.put(memory.complete_object(lead, response, ttl, weight)? as u64);
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -137,11 +145,19 @@ pub(super) fn response_with_object(
     object: *mut c_void,
     destroy: Option<unsafe extern "C" fn(*mut c_void)>,
 ) -> Result<Response, CallFailure> {
+    Ok(Response::with_object(0, &[], pinned_object(object, destroy)?))
+}
+
+#[inline(always)]
+fn pinned_object(
+    object: *mut c_void,
+    destroy: Option<unsafe extern "C" fn(*mut c_void)>,
+) -> Result<Object, CallFailure> {
     if object.is_null() {
         return Err(CallFailure::null("object"));
     }
     if let Some(destroy) = destroy {
         keep_loaded(destroy as *const c_void)?;
     }
-    Ok(Response::with_object(0, &[], Object { at: object, destroy }))
+    Ok(Object { at: object, destroy })
 }
