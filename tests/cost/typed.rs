@@ -29,6 +29,7 @@ pub const WORKLOADS: &[Workload] = &[
     workload("replay_stale_for", replay_with_stale_for),
     workload("full_table_miss", full_table_miss),
     workload("get_hit", get_hit),
+    workload("timeout_hit", timeout_hit),
     workload("async_hit", async_hit),
     workload("async_request_hit", async_request_hit),
     workload("async_miss", async_miss),
@@ -198,6 +199,11 @@ fn hits(rounds: usize, hit: impl Fn(&Table<16>, &[u8; 16]) -> u64) -> usize {
 
 fn get_hit(rounds: usize) -> usize {
     hits(rounds, |table, key| table.get(key).unwrap().unwrap())
+}
+
+/// A hit of a request that has its own options.
+fn timeout_hit(rounds: usize) -> usize {
+    hits(rounds, |table, key| table.request(key).timeout(HOUR).run(|| 2).unwrap().value)
 }
 
 fn async_hit(rounds: usize) -> usize {

@@ -74,6 +74,10 @@ fn a_replay_allocates_nothing() {
         assert_eq!(1, table.run(&*key, || 2).unwrap().value);
     };
     assert_eq!(0, allocations(replay).0);
+    // The table allocates its hints once, when its first key becomes popular.
+    let many_replays = || (0..100).for_each(|_| replay());
+    assert_eq!(1, allocations(many_replays).0);
+    assert_eq!(0, allocations(many_replays).0);
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod deadlock;
 mod failure;
 mod forget;
 mod harness;
+mod hits;
 mod notify;
 mod offer;
 mod random;
