@@ -12,12 +12,18 @@ if [[ ! -e $previous ]]; then
     mv "$previous.partial" "$previous"
 fi
 
-# build CHECKOUT TARGET builds the C library and the Rust benchmarks.
+# Both libraries get this checkout's benchmarks, because ratios to different versions of a peer are not comparable.
+rm -rf "$previous/bench"
+mkdir "$previous/bench"
+cp -Rp bench/{Cargo.toml,Cargo.lock,examples,src} "$previous/bench"
+
+# build CHECKOUT TARGET [CARGO_OPTION...] builds the C library and the Rust benchmarks.
 build() {
     CARGO_TARGET_DIR=$2 make -C "$1" lib
-    CARGO_TARGET_DIR=$2/bench cargo build --locked --release --example bench --manifest-path "$1/bench/Cargo.toml"
+    CARGO_TARGET_DIR=$2/bench cargo build "${@:3}" --release --example bench --manifest-path "$1/bench/Cargo.toml"
 }
 
-build "$PWD" "$target"
+build "$PWD" "$target" --locked
+# Cargo adapts the copied lock file to the dependencies of that release, and keeps the versions of the peers.
 build "$previous" "$previous/target"
 python3 -m bench.suite.guard "$previous"
