@@ -3,13 +3,13 @@
 
 use std::convert::Infallible;
 use std::hint::black_box;
-use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll, Waker};
 
 use onceflight::{Begin, DedupTable};
 
-use crate::contestant::{Value, response};
+use crate::contestant::{RESPONSE, Value, response};
+use crate::executor::{Executor, poll_until_ready, wait_once};
 use crate::keys::{Key, Short};
 use crate::plan::Plan;
 use crate::replay::{HOT, TTL, hot_sequences};
@@ -28,17 +28,23 @@ const ROUND_MS: u64 = 20;
 /// Makes the batch of calls with the given number. Dynamic dispatch happens once per batch.
 type Batch<'a> = Box<dyn Fn(u64) + Sync + 'a>;
 
-/// One cache of each library. Only onceflight's has a TTL, which it needs to cache anything.
-struct Caches {
-    ours: DedupTable<Short, Value>,
-    quick: quick_cache::sync::Cache<Short, Value>,
-    moka: moka::sync::Cache<Short, Value>,
-    async_moka: moka::future::Cache<Short, Value>,
+/// The usual kind of result. onceflight stores an `Arc<[u8]>` inline, but wraps an `Arc<Row>` in a
+/// second `Arc`.
+struct Row {
+    _bytes: [u8; RESPONSE],
 }
 
-impl Caches {
+/// One cache of each library. Only onceflight's has a TTL, which it needs to cache anything.
+struct Caches<V: onceflight::Value> {
+    ours: DedupTable<Short, V>,
+    quick: quick_cache::sync::Cache<Short, V>,
+    moka: moka::sync::Cache<Short, V>,
+    async_moka: moka::future::Cache<Short, V>,
+}
+
+impl<V: onceflight::Value + Clone> Caches<V> {
     /// Creates the caches, and inserts the keys `0..keys` into each.
-    fn filled(keys: u64) -> Self {
+    fn filled(keys: u64, value: fn() -> V) -> Self {
         let capacity = CAPACITY as usize;
         let caches = Self {
             ours: DedupTable::builder().completed_ttl(TTL).max_completed(capacity).build(),
@@ -47,10 +53,10 @@ impl Caches {
             async_moka: moka::future::Cache::new(CAPACITY),
         };
         for key in (0..keys).map(Short::nth) {
-            caches.ours.insert(&key, response()).expect("the table is open");
-            caches.quick.insert(key, response());
-            caches.moka.insert(key, response());
-            poll_until_ready(caches.async_moka.insert(key, response()));
+            caches.ours.insert(&key, value()).expect("the table is open");
+            caches.quick.insert(key, value());
+            caches.moka.insert(key, value());
+            poll_until_ready(caches.async_moka.insert(key, value()));
         }
         caches
     }
@@ -58,11 +64,13 @@ impl Caches {
 
 pub fn run(plan: &Plan, report: &mut Report) {
     hits(plan, report);
+    struct_hits(plan, report);
     misses(plan, report);
+    waiting_misses(plan, report);
 }
 
 fn hits(plan: &Plan, report: &mut Report) {
-    let Caches { ours, quick, moka, async_moka } = &Caches::filled(HOT);
+    let Caches { ours, quick, moka, async_moka } = &Caches::filled(HOT, response);
     let [keys, _] = &hot_sequences();
     let try_miss = || Ok::<_, Infallible>(miss());
     let begin = |key| match ours.begin(key) {
@@ -99,9 +107,31 @@ fn hits(plan: &Plan, report: &mut Report) {
     compare(plan, report, &contestants, &table);
 }
 
+fn struct_hits(plan: &Plan, report: &mut Report) {
+    let row = || Arc::new(Row { _bytes: [7; RESPONSE] });
+    let Caches { ours, quick, moka, .. } = &Caches::filled(HOT, row);
+    let [keys, _] = &hot_sequences();
+    let try_miss = || Ok::<_, Infallible>(miss());
+    let contestants = vec![
+        ("onceflight", with_keys(keys, |key| ours.run(key, miss).unwrap().value)),
+        ("quick_cache", with_keys(keys, |key| quick.get_or_insert_with(key, try_miss))),
+        ("moka", with_keys(keys, |key| moka.get_with(*key, miss))),
+    ];
+    let table = Table {
+        benchmark: "call-hit-struct",
+        title: "hit whose value is an Arc of a struct, 1,000 hot keys, 1 thread",
+        unit: "ns",
+        threads: 1,
+        n: HOT,
+        figure: 0,
+        against: &["quick_cache"],
+    };
+    compare(plan, report, &contestants, &table);
+}
+
 fn misses(plan: &Plan, report: &mut Report) {
     // Each cache is filled twice, so that its eviction has reached a steady state.
-    let Caches { ours, quick, moka, async_moka } = &Caches::filled(2 * CAPACITY);
+    let Caches { ours, quick, moka, async_moka } = &Caches::filled(2 * CAPACITY, response);
     let next = &AtomicU64::new(2 * CAPACITY);
     let try_load = || Ok::<_, Infallible>(response());
     let run_async = |key| poll_until_ready(ours.run_async(&key, async { response() })).unwrap();
@@ -126,6 +156,34 @@ fn misses(plan: &Plan, report: &mut Report) {
         n: CAPACITY,
         figure: 0,
         against: &["onceflight", "quick_cache", "quick_cache async"],
+    };
+    compare(plan, report, &contestants, &table);
+}
+
+/// Work that is ready at its first poll hides the cost of storing and calling a waker.
+fn waiting_misses(plan: &Plan, report: &mut Report) {
+    let Caches { ours, quick, async_moka, .. } = &Caches::filled(2 * CAPACITY, response);
+    let next = &AtomicU64::new(2 * CAPACITY);
+    let executor = &Executor::new();
+    let try_load = || async { Ok::<_, Infallible>(load().await) };
+    let run_async = |key| executor.block_on(ours.run_async(&key, load())).unwrap();
+    let run_scoped = |key| executor.block_on(ours.run_async_scoped(&key, load())).unwrap();
+    let quick_async = |key| executor.block_on(quick.get_or_insert_async(&key, try_load()));
+    let moka_async = |key| executor.block_on(async_moka.get_with(key, load()));
+    let contestants = vec![
+        ("onceflight async", with_new_keys(next, run_async)),
+        ("onceflight scoped", with_new_keys(next, run_scoped)),
+        ("quick_cache async", with_new_keys(next, quick_async)),
+        ("moka async", with_new_keys(next, moka_async)),
+    ];
+    let table = Table {
+        benchmark: "call-miss-waiting",
+        title: "miss of async work that waits once, in a full table of 10,000, 1 thread",
+        unit: "ns",
+        threads: 1,
+        n: CAPACITY,
+        figure: 0,
+        against: &["quick_cache async"],
     };
     compare(plan, report, &contestants, &table);
 }
@@ -167,17 +225,13 @@ fn with_new_keys<'a, T>(next: &'a AtomicU64, call: impl Fn(Short) -> T + Sync + 
     })
 }
 
-/// The work of a call that must be a hit.
-fn miss() -> Value {
-    panic!("a hot key is not cached")
+/// The work of a miss that waits once.
+async fn load() -> Value {
+    wait_once().await;
+    response()
 }
 
-/// Polls a future that waits for nothing. An executor would add its own cost to every contestant.
-fn poll_until_ready<T>(future: impl Future<Output = T>) -> T {
-    let mut future = pin!(future);
-    loop {
-        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            return output;
-        }
-    }
+/// The work of a call that must be a hit.
+fn miss<V>() -> V {
+    panic!("a hot key is not cached")
 }

@@ -12,7 +12,8 @@ use crate::{rounds, workers};
 const BATCH: u64 = 256;
 
 pub fn run(plan: &Plan, report: &mut Report) {
-    let capacities: &[u64] = if plan.quick { &[10_000] } else { &[10_000, 100_000, 1_000_000] };
+    let capacities: &[u64] =
+        if plan.quick { &[1_000, 10_000] } else { &[1_000, 10_000, 100_000, 1_000_000] };
     for &capacity in capacities {
         let entries = bounded_entries(capacity as usize);
         let names = entries.iter().map(|entry| entry.name).collect();

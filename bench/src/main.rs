@@ -1,11 +1,13 @@
 //! Benchmarks onceflight against its peers. See `--help` for usage and README.md for the method.
 
 mod baselines;
+mod bursts;
 mod cache_misses;
 mod calls;
 mod contestant;
 mod cycle;
 mod eviction;
+mod executor;
 mod expiry;
 mod full_table;
 mod growth;
@@ -46,7 +48,7 @@ use report::Report;
 static HEAP: heap::Counting = heap::Counting;
 
 const HELP: &str = "\
-bench [--rounds N] [--quick] [--huge] [--record] [--json FILE] [--traces FOLDER] BENCHMARK...
+bench [--rounds N] [--quick] [--huge] [--json FILE] [--traces FOLDER] BENCHMARK...
 
 Measures onceflight and its peers in interleaved rounds. The benchmarks are:
   stampede      backend calls and latency when up to 512 threads request one key
@@ -61,6 +63,7 @@ Measures onceflight and its peers in interleaved rounds. The benchmarks are:
   full-miss     misses in a full table, each of which evicts a result
   stale-hit     replays of fresh results, with and without stale_for
   hot-key       replays of a single key on two threads
+  bursts        the slowest bursts of hits on a single key while the cores are busy
   wake          the time from complete until the last of 64 or 512 followers wakes
   load          throughput of 64 threads with Zipf-distributed keys and 50 us of work
   memory        heap bytes per cached result and per key in flight
@@ -103,6 +106,7 @@ const BENCHMARKS: &[(&str, Benchmark)] = &[
     ("full-miss", full_table::run),
     ("stale-hit", replay::with_stale_for),
     ("hot-key", replay::single_key),
+    ("bursts", bursts::run),
     ("wake", wake::run),
     ("load", load::run),
     ("memory", memory::run),

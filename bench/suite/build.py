@@ -20,6 +20,7 @@ from bench.suite.workspace import LANG, ROOT, TARGET, Workspace
 # These map each required program to its Debian package.
 COMPILERS = {"gcc": "gcc", "g++": "g++", "readelf": "binutils"}
 PROXY_TOOLS = {"nginx": "nginx-light", "wrk": "wrk"}
+ASIO_HEADER = Path("/usr/include/asio.hpp")
 GO_PATH = Path("/usr/share/gocode")
 # Uncommitted changes in these paths alter the measured code.
 SOURCES = ["src", "capi", "include", "python/onceflight", "Cargo.toml", "Cargo.lock"]
@@ -31,7 +32,10 @@ def run(workspace: Workspace, names: list[str], lib_dir: Path | None) -> None:
     rust_parts = [PARTS[name] for name in names if PARTS[name].rust]
     needs_product = len(rust_parts) < len(names)
     required = (COMPILERS if needs_product else {}) | (PROXY_TOOLS if "proxy" in names else {})
-    if missing := [package for program, package in required.items() if not shutil.which(program)]:
+    missing = [package for program, package in required.items() if not shutil.which(program)]
+    if needs_product and not ASIO_HEADER.exists():
+        missing.append("libasio-dev")
+    if missing:
         sys.exit(f"bench: install these packages first: {' '.join(missing)}")
     profile, cargo = ("debug", ["cargo", "build", "--locked"])
     if not workspace.quick:
@@ -73,7 +77,8 @@ def compile_native(built: Path) -> None:
     for source in LANG.glob("*.c"):
         execute("gcc", "-std=c11", "-D_GNU_SOURCE", source, "-o", built / source.stem, *flags)
     for source in LANG.glob("*.cpp"):
-        execute("g++", "-std=c++17", source, "-o", built / source.stem, *flags)
+        standard = "c++20" if source.stem == "asio" else "c++17"
+        execute("g++", f"-std={standard}", source, "-o", built / source.stem, *flags)
     if shutil.which("go") and (GO_PATH / "src/golang.org/x/sync/singleflight").is_dir():
         variables = {"GO111MODULE": "off", "GOPATH": str(GO_PATH), "GOCACHE": str(built.parent / "go-cache")}
         execute("go", "build", "-o", built / "singleflight", LANG / "singleflight.go", **variables)

@@ -32,7 +32,7 @@ class Part(NamedTuple):
 PARTS = {
     "stampede": Part(50, "stampede"),
     "capacity": Part(35, "memory"),
-    "cache": Part(90, "hit-ratio full-miss stale-hit hot-key traces"),
+    "cache": Part(90, "hit-ratio full-miss stale-hit hot-key bursts traces"),
     "rust": Part(50, "cycle threads replay wake"),
     "calls": Part(10, "calls"),
     "native": Part(35),
