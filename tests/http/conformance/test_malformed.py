@@ -25,13 +25,14 @@ class Malformed(Case):
             answers = [it for it in STATUS.findall(said) if it[0] != b"100"]
             with self.subTest(request=request[:400], said=said[:400]):
                 self.assertTrue(answers or not said or is_python, "not HTTP")
-                unanswered += not answers
+                unanswered += not any(status[:1] == b"2" or b"onceflight-problem" in fields.lower() for status, fields in answers)
                 for status, fields in answers:
                     if not (is_python and status == b"501"):  # The server lacks this transfer coding.
                         self.assertIn(status[:1], b"24")
                     answered += status[:1] == b"2" and b"idempotent-replayed" not in fields.lower()
         # Who is told of an execution has had one, and nobody is executed who isn't told.
-        # uvicorn doesn't respond after a half-close, though, and wsgiref sends no status line in HTTP/0.9.
+        # A Python server may drop the application's response, though: uvicorn after a half-close, and Hypercorn if it
+        # rejects bytes that follow the request. wsgiref sends no status line in HTTP/0.9.
         executed = self.origin.count() - before
         self.assertGreaterEqual(executed, answered)
         self.assertLessEqual(executed, answered + unanswered if is_python else answered)
