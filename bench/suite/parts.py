@@ -28,25 +28,26 @@ class Part(NamedTuple):
     needs_servers: bool = False
 
 
-# A part may also use the time that earlier parts have left. The budgets add up to less than 14 minutes.
+# A part may also use the time that earlier parts have left. The budgets add up to 50 minutes, so that a slow machine
+# can repeat its noisy rounds.
 PARTS = {
-    "stampede": Part(50, "stampede"),
-    "capacity": Part(35, "memory"),
-    "cache": Part(90, "hit-ratio full-miss stale-hit hot-key bursts traces"),
-    "rust": Part(50, "cycle threads replay wake"),
-    "calls": Part(10, "calls"),
-    "native": Part(35),
-    "growth": Part(65, "growth"),
-    "python": Part(95),
-    "arguments": Part(15),
-    "redis": Part(35, needs_servers=True),
-    "stores": Part(100, "leader follower", needs_servers=True),
-    "job": Part(35, needs_servers=True),
-    "proxy": Part(105),
-    "expiry": Part(80, "eviction idle"),
+    "stampede": Part(120, "stampede"),
+    "capacity": Part(120, "memory"),
+    "cache": Part(360, "hit-ratio full-miss stale-hit hot-key bursts traces"),
+    "rust": Part(150, "cycle threads replay wake"),
+    "calls": Part(45, "calls"),
+    "native": Part(150),
+    "growth": Part(240, "growth"),
+    "python": Part(600),
+    "arguments": Part(60),
+    "redis": Part(90, needs_servers=True),
+    "stores": Part(360, "leader follower", needs_servers=True),
+    "job": Part(105, needs_servers=True),
+    "proxy": Part(240),
+    "expiry": Part(360, "eviction idle"),
 }
 # The time limit of a part that is rerun or is part of a quick run, in seconds.
-GENEROUS_TIMEOUT = 600
+GENEROUS_TIMEOUT = 1200
 # The time that a part gets to stop its servers after a timeout, in seconds.
 SHUTDOWN_TIMEOUT = 10
 
