@@ -27,7 +27,8 @@ pub const WORKLOADS: &[Workload] = &[
     workload("replay_64", replay::<64>),
     workload("replay_64k", replay::<65_536>),
     workload("replay_stale_for", replay_with_stale_for),
-    workload("full_table_miss", full_table_miss),
+    workload("full_table_miss", full_table_miss::<CAPACITY>),
+    workload("small_table_miss", full_table_miss::<1000>),
     workload("get_hit", get_hit),
     workload("timeout_hit", timeout_hit),
     workload("async_hit", async_hit),
@@ -46,6 +47,9 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 /// The number of keys that a replay workload cycles through, few enough to stay in the CPU cache.
 const HOT: usize = 64;
+
+/// The capacity of a full table, large enough that most evictions stay in their shard.
+const CAPACITY: usize = 10_000;
 
 fn builder<const N: usize, V, S>() -> Builder<[u8; N], V, S>
 where
@@ -170,19 +174,18 @@ fn replay_with_stale_for(rounds: usize) -> usize {
 
 /// Returns a full table. Eviction by popularity with a fixed hasher makes the victims independent
 /// of the clock, and so the counts reproducible.
-fn full_table() -> Table<16, FastHasher> {
-    const CAPACITY: usize = 10_000;
-    let builder = builder().completed_ttl(HOUR).max_completed(CAPACITY);
+fn full_table(capacity: usize) -> Table<16, FastHasher> {
+    let builder = builder().completed_ttl(HOUR).max_completed(capacity);
     let table: Table<16, FastHasher> = builder.evict_by_popularity().build();
-    for number in 0..3 * CAPACITY as u128 {
+    for number in 0..3 * capacity as u128 {
         table.insert(&number.to_le_bytes(), 1).unwrap();
     }
     table
 }
 
 /// Completes new keys in a full table.
-fn full_table_miss(rounds: usize) -> usize {
-    let table = full_table();
+fn full_table_miss<const LEN: usize>(rounds: usize) -> usize {
+    let table = full_table(LEN);
     let keys = keys();
     counted(rounds, |round| expect_lead(table.begin(&keys[round]).unwrap()).complete(1).unwrap())
 }
@@ -217,7 +220,7 @@ fn async_request_hit(rounds: usize) -> usize {
 
 /// Runs asynchronous work for new keys in a full table.
 fn async_miss(rounds: usize) -> usize {
-    let table = full_table();
+    let table = full_table(CAPACITY);
     let keys = keys();
     counted(rounds, |round| {
         assert_eq!(Role::Led, poll_once(table.run_async(&keys[round], load(1))).unwrap().role);
@@ -231,7 +234,7 @@ fn run_hit(rounds: usize) -> usize {
 
 /// The baseline of `scoped_miss`.
 fn run_miss(rounds: usize) -> usize {
-    let table = full_table();
+    let table = full_table(CAPACITY);
     let keys = keys();
     counted(rounds, |round| {
         assert_eq!(Role::Led, table.run(&keys[round], || black_box(1)).unwrap().role);
@@ -243,7 +246,7 @@ fn scoped_hit(rounds: usize) -> usize {
 }
 
 fn scoped_miss(rounds: usize) -> usize {
-    let table = full_table();
+    let table = full_table(CAPACITY);
     let keys = keys();
     counted(rounds, |round| {
         let outcome = poll_once(table.run_async_scoped(&keys[round], load(1)));
