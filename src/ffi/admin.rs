@@ -173,17 +173,22 @@ fn record_json(record: &Record, failure: Option<&str>) -> String {
         (RecordState::Completed, ..) => "completed",
         (RecordState::Released, ..) => "cancelled",
     };
-    let (scope, key) = (to_hex(record.key.scope()), to_hex(record.key.key()));
-    let (attempt, fence, failure) = (record.attempt, record.epoch, json_string(failure));
+    let scope = to_hex(record.key.scope());
+    let key = to_hex(record.key.key());
+    let attempt = record.attempt;
+    let fence = record.epoch;
+    let failure = json_string(failure);
     format!(
         r#"{{"attempt":{attempt},"failure":{failure},"fence":{fence},"key":"{key}","scope":"{scope}","state":"{state}"}}"#
     )
 }
 
 fn undecided_json(record: &Undecided) -> String {
-    let (scope, key) = (to_hex(record.key.scope()), to_hex(record.key.key()));
+    let scope = to_hex(record.key.scope());
+    let key = to_hex(record.key.key());
     let since = record.since.map_or("null".into(), |since| format!("{:?}", since.as_secs_f64()));
-    let (attempt, note) = (record.attempt, json_string(record.note.as_deref()));
+    let attempt = record.attempt;
+    let note = json_string(record.note.as_deref());
     let failure = json_string(record.last_failure.as_deref());
     format!(
         r#"{{"attempt":{attempt},"failure":{failure},"key":"{key}","note":{note},"scope":"{scope}","since":{since},"state":"unknown"}}"#

@@ -60,7 +60,8 @@ pub unsafe extern "C" fn onceflight_begin_event(
     }
     // SAFETY: the caller's pointers, including those in the event, are valid during this call.
     unsafe {
-        let (lead, response) = (&raw mut (*event).lead, &raw mut (*event).response);
+        let lead = &raw mut (*event).lead;
+        let response = &raw mut (*event).response;
         onceflight_begin(table, key, key_len, 0, lead, response)
     }
 }

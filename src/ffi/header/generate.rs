@@ -103,7 +103,8 @@ fn documented_header(items: &[Item<'_>]) -> String {
 
 /// Returns the header for parsers without a preprocessor, in which the constants are one enum.
 fn ffi_header(items: &[Item<'_>]) -> String {
-    let (mut constants, mut declarations) = (Vec::new(), Vec::new());
+    let mut constants = Vec::new();
+    let mut declarations = Vec::new();
     for item in items {
         if let Some(definition) = item.code.strip_prefix("#define ") {
             let value = definition[item.name.len()..].trim().parse::<i32>();

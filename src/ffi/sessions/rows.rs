@@ -71,7 +71,8 @@ pub unsafe extern "C" fn onceflight_rows_at(
         let (client, row, rows) = unsafe {
             (Out::reset(client, NONE, "client"), Out::reset(row, NONE, "row"), rows.as_ref())
         };
-        let (client, row) = (client?, row?);
+        let client = client?;
+        let row = row?;
         let rows = &rows.ok_or_else(|| CallFailure::null("rows"))?.0.rows;
         let found = rows.get(index).ok_or_else(|| {
             CallFailure::invalid(format!(

@@ -114,7 +114,8 @@ mod tests {
 
     fn current() -> Scheduling {
         let read = |file| fs::read_to_string(format!("/proc/thread-self/{file}")).unwrap();
-        let (stat, status) = (read("stat"), read("status"));
+        let stat = read("stat");
+        let status = read("status");
         let fields: Vec<_> = stat.rsplit_once(") ").unwrap().1.split(' ').collect();
         let cpus = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:\t"));
         Scheduling {
