@@ -22,6 +22,17 @@ class Settling(unittest.TestCase):
             self.assertEqual(api.abandon_async(t, begin(t, b"b").lead, q, 3), OK)
             self.assertIsNone(next_event(q, 0))
 
+    def test_async_failure_reaches_the_follower_before_a_later_posted_event(self):
+        with a_table() as t, a_queue() as q:
+            lead = begin(t, b"a").lead
+            self.assertEqual(begin_async(t, q, 1, b"a").code, PENDING)
+            self.assertEqual(api.fail_with_async(t, lead, 502, b"down", 4, q, 2), OK)
+            self.assertEqual(api.queue_post(q, 3), OK)
+            tag, outcome = next_event(q)
+            self.assertEqual((tag, outcome.code, outcome.status, outcome.data), (1, SHARED, 502, b"down"))
+            tag, outcome = next_event(q)
+            self.assertEqual((tag, outcome.code), (3, OK))
+
 
 if __name__ == "__main__":
     unittest.main()
