@@ -6,6 +6,7 @@ from itertools import product
 from types import SimpleNamespace
 from unittest import mock, skipUnless
 
+from django.conf import settings
 from django.contrib.admin.models import ADDITION, LogEntry
 from django.contrib.auth.backends import ModelBackend
 from django.contrib.auth.models import Group, User
@@ -39,6 +40,15 @@ def spend_credit():
 
 def load_user():
     return User.objects.get(), None
+
+
+def wrap_lazy_user(get_response):
+    def middleware(request):
+        user = request.user
+        request.user = SimpleLazyObject(lambda: user)
+        return get_response(request)
+
+    return middleware
 
 
 class OutdatedUsers(Api):
@@ -85,6 +95,11 @@ class OutdatedUsers(Api):
                 User.objects.update(last_name="unspent")
                 path = self.serve(style, [SessionAuthentication])
                 self.assertEqual(self.client.post(path, headers={"Idempotency-Key": "k1"}).json(), "spent")
+
+    def test_a_middleware_may_wrap_the_sessions_lazy_user(self):
+        *outer, ours = settings.MIDDLEWARE
+        with self.settings(MIDDLEWARE=[*outer, f"{__name__}.wrap_lazy_user", ours]):
+            self.test_the_view_loads_a_sessions_user_in_its_transaction()
 
     def test_a_race_causes_no_second_run_if_the_row_could_change_anyway(self):
         self.use_level(self.weak_level)
