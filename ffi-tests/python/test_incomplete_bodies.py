@@ -52,14 +52,14 @@ class Shop:
     def protect(self, once, view):
         return view if self.policy is None else once(**POLICIES[self.policy])(view)
 
-    def post(self, content_type, *, is_dropped=False, length=None):
+    def post(self, content_type, *, is_dropped=False, length=None, chunks=None):
         """Sends a body through gunicorn's own stream."""
         body = BODIES[content_type]
         length = length or len(body)
         sent = body[: len(body) // 2] if is_dropped else body
         environ = create_environ(self.path, method="POST", headers=self.headers)
         environ.update(CONTENT_TYPE=content_type, CONTENT_LENGTH=str(length))
-        environ["wsgi.input"] = Body(LengthReader(IterUnreader([sent]), length))
+        environ["wsgi.input"] = Body(LengthReader(IterUnreader([sent] if chunks is None else chunks), length))
         environ["wsgi.input_terminated"] = True
         _, status, headers = run_wsgi_app(self.app, environ, buffered=True)
         return int(status[:3]), headers.get("Onceflight-Problem")
@@ -131,6 +131,39 @@ def test_only_the_retry_of_a_dropped_upload_runs(tmp_path, caplog, framework, po
     assert shop.post(content_type) == ACCEPTED
     assert shop.notes == [NOTE]
     assert "no valid key" not in caplog.text
+
+
+@WSGI_SHOPS
+@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize("content_type", [TEXT, UPLOAD])
+@pytest.mark.parametrize("max_buffered_len", [10, wsgi_input.MAX_BUFFERED_LEN])
+def test_a_reset_connection_leaves_the_key_free(tmp_path, framework, policy, content_type, max_buffered_len):
+    def chunks():
+        yield BODIES[content_type][:2000]
+        raise ConnectionResetError
+
+    shop = framework(tmp_path, policy)
+    with mock.patch.object(wsgi_input, "MAX_BUFFERED_LEN", max_buffered_len):
+        status, _ = shop.post(content_type, chunks=chunks())
+    assert status == 400
+    assert shop.post(content_type) == ACCEPTED
+    assert shop.notes == [NOTE]
+
+
+@pytest.mark.parametrize("policy", ["key", "lock"])
+def test_an_outer_middleware_may_consume_a_body_that_is_not_compared(tmp_path, policy):
+    shop = FlaskShop(tmp_path, policy)
+    shop.app.post("/events/<order>")(shop.protect(onceflight.flask.once, lambda order: ""))
+    assert shop.post(TEXT, chunks=[]) == (400, None), "this view reads the body"
+    shop.path = "/events/7"
+    assert shop.post(TEXT, chunks=[]) == ACCEPTED
+
+
+def test_a_full_disk_is_not_blamed_on_the_client(tmp_path):
+    shop = FlaskShop(tmp_path, "key")
+    with mock.patch.object(wsgi_input.Spool, "write", side_effect=OSError("No space left on device")):
+        assert shop.post(TEXT) == (500, None)
+    assert shop.post(TEXT) == ACCEPTED
 
 
 @WSGI_SHOPS
