@@ -39,6 +39,7 @@ mod begin;
 mod cache;
 mod code;
 mod compat;
+mod completion_queue;
 #[cfg(all(feature = "sqlite", target_os = "linux", target_pointer_width = "64"))]
 mod file_locks;
 #[cfg(feature = "capi")]
