@@ -33,10 +33,12 @@ pub const WORKLOADS: &[Workload] = &[
     workload("timeout_hit", timeout_hit),
     workload("async_hit", async_hit),
     workload("async_request_hit", async_request_hit),
+    workload("async_timeout_hit", async_timeout_hit),
     workload("async_miss", async_miss),
     workload("run_hit", run_hit),
     workload("run_miss", run_miss),
     workload("scoped_hit", scoped_hit),
+    workload("scoped_timeout_hit", scoped_timeout_hit),
     workload("scoped_miss", scoped_miss),
 ];
 
@@ -218,6 +220,13 @@ fn async_request_hit(rounds: usize) -> usize {
     hits(rounds, |table, key| poll_once(table.request(key).run_async(load(2))).unwrap().value)
 }
 
+/// The work has its own type, because a second use of an instantiation would change its inlining.
+fn async_timeout_hit(rounds: usize) -> usize {
+    hits(rounds, |table, key| {
+        poll_once(table.request(key).timeout(HOUR).run_async(async { 2 })).unwrap().value
+    })
+}
+
 /// Runs asynchronous work for new keys in a full table.
 fn async_miss(rounds: usize) -> usize {
     let table = full_table(CAPACITY);
@@ -243,6 +252,12 @@ fn run_miss(rounds: usize) -> usize {
 
 fn scoped_hit(rounds: usize) -> usize {
     hits(rounds, |table, key| poll_once(table.run_async_scoped(key, load(2))).unwrap().value)
+}
+
+fn scoped_timeout_hit(rounds: usize) -> usize {
+    hits(rounds, |table, key| {
+        poll_once(table.request(key).timeout(HOUR).run_async_scoped(async { 2 })).unwrap().value
+    })
 }
 
 fn scoped_miss(rounds: usize) -> usize {
