@@ -6,12 +6,16 @@ from itertools import product
 from types import SimpleNamespace
 from unittest import mock, skipUnless
 
+import django_views
+from asgiref.sync import async_to_sync
+from django import urls
 from django.conf import settings
 from django.contrib.admin.models import ADDITION, LogEntry
 from django.contrib.auth.backends import ModelBackend
 from django.contrib.auth.models import Group, User
 from django.db import DatabaseError, OperationalError, connection, transaction
 from django.db.models import Prefetch
+from django.http import HttpResponse
 from django.utils import timezone
 from django.utils.functional import SimpleLazyObject
 from django_api import STYLES, Api, authenticator_of, query
@@ -100,6 +104,16 @@ class OutdatedUsers(Api):
         *outer, ours = settings.MIDDLEWARE
         with self.settings(MIDDLEWARE=[*outer, f"{__name__}.wrap_lazy_user", ours]):
             self.test_the_view_loads_a_sessions_user_in_its_transaction()
+            self.test_a_coroutine_may_be_the_first_to_read_a_sessions_user()
+
+    def test_a_coroutine_may_be_the_first_to_read_a_sessions_user(self):
+        async def greet(request):
+            return HttpResponse(f"Hello, {request.user.username}")
+
+        name = uuid.uuid4().hex
+        django_views.urlpatterns.append(urls.path(name, lambda request: async_to_sync(greet)(request)))
+        self.client.force_login(self.ada)
+        self.assertContains(self.client.post(f"/{name}", headers={"Idempotency-Key": "k1"}), "Hello, ada")
 
     def test_a_race_causes_no_second_run_if_the_row_could_change_anyway(self):
         self.use_level(self.weak_level)
