@@ -14,7 +14,7 @@ print(*{package.replace(">=", "==") for name in ("django", "fastapi", "flask") f
 read -ra frameworks <<<"$pins"
 # That Starlette's test client needs an argument that httpx 0.28 has removed.
 others=(
-    pytest 'httpx<0.28' aiosqlite djangorestframework flask-cors flask-login flask-sqlalchemy flask-wtf gunicorn
+    pytest 'httpx<0.28' aiosqlite djangorestframework flask-cors flask-login flask-sqlalchemy flask-wtf gevent gunicorn
     python-multipart trio uvicorn 'psycopg[binary]'
 )
 python3 -m venv "$environment"

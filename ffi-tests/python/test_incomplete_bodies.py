@@ -13,10 +13,11 @@ from unittest import mock
 import fastapi
 import flask
 import pytest
-from django.core.handlers.wsgi import WSGIHandler
+from django.core.handlers.wsgi import LimitedStream, WSGIHandler
 from django.http import HttpResponse
 from django.test import override_settings
 from django.urls import path
+from gevent import pywsgi
 from gunicorn.http.body import Body, LengthReader
 from gunicorn.http.unreader import IterUnreader
 from test_credentials import POLICIES, django_database  # noqa: F401 # pytest finds the fixture by its name.
@@ -52,14 +53,14 @@ class Shop:
     def protect(self, once, view):
         return view if self.policy is None else once(**POLICIES[self.policy])(view)
 
-    def post(self, content_type, *, is_dropped=False, length=None, chunks=None):
-        """Sends a body through gunicorn's own stream."""
+    def post(self, content_type, *, is_dropped=False, length=None, chunks=None, stream=None):
+        """Sends a body, by default through gunicorn's own stream."""
         body = BODIES[content_type]
         length = length or len(body)
         sent = body[: len(body) // 2] if is_dropped else body
         environ = create_environ(self.path, method="POST", headers=self.headers)
         environ.update(CONTENT_TYPE=content_type, CONTENT_LENGTH=str(length))
-        environ["wsgi.input"] = Body(LengthReader(IterUnreader([sent] if chunks is None else chunks), length))
+        environ["wsgi.input"] = stream or Body(LengthReader(IterUnreader([sent] if chunks is None else chunks), length))
         environ["wsgi.input_terminated"] = True
         _, status, headers = run_wsgi_app(self.app, environ, buffered=True)
         return int(status[:3]), headers.get("Onceflight-Problem")
@@ -157,6 +158,27 @@ def test_an_outer_middleware_may_consume_a_body_that_is_not_compared(tmp_path, p
     assert shop.post(TEXT, chunks=[]) == (400, None), "this view reads the body"
     shop.path = "/events/7"
     assert shop.post(TEXT, chunks=[]) == ACCEPTED
+
+
+SERVER_STREAMS = {
+    "gunicorn": lambda sent: Body(LengthReader(IterUnreader([sent]), len(NOTE))),
+    "gevent": lambda sent: pywsgi.Input(io.BytesIO(sent), len(NOTE)),
+    "runserver": lambda sent: LimitedStream(io.BytesIO(sent), len(NOTE)),
+    # uWSGI's stream exists only inside that server.
+    "uWSGI": lambda sent: mock.Mock(["read", "readline", "tell"], wraps=io.BytesIO(sent)),
+}
+
+
+@WSGI_SHOPS
+@pytest.mark.parametrize("server", SERVER_STREAMS)
+def test_a_body_that_an_outer_middleware_has_consumed_differs_from_a_lost_one(tmp_path, framework, server):
+    shop = framework(tmp_path, "client key")
+    assert shop.post(TEXT, stream=SERVER_STREAMS[server](b"")) == INCOMPLETE
+    for _ in range(2):
+        stream = SERVER_STREAMS[server](NOTE)
+        assert stream.read(len(NOTE)) == NOTE
+        assert shop.post(TEXT, stream=stream) == ACCEPTED
+    assert shop.notes == [b""]
 
 
 def test_a_full_disk_is_not_blamed_on_the_client(tmp_path):
