@@ -47,9 +47,15 @@ def load_user():
 
 
 def wrap_lazy_user(get_response):
+    """Like django-otp's middleware, this one adds the result of a query to the user."""
+
+    def verify(user):
+        user.is_verified = user.groups.exists()
+        return user
+
     def middleware(request):
         user = request.user
-        request.user = SimpleLazyObject(lambda: user)
+        request.user = SimpleLazyObject(lambda: verify(user))
         return get_response(request)
 
     return middleware
