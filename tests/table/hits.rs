@@ -153,6 +153,22 @@ fn popular_key_rejects_the_same_requests_as_any_other() {
     assert_eq!(table.get("payment").unwrap(), Some(2));
 }
 
+#[test]
+fn async_hit_on_a_popular_key_compares_fingerprints() {
+    let table = Table::builder().completed_ttl(LONG).build();
+    make_popular(|| table.run("plain", || 1));
+    let plain = || table.request("plain").fingerprint(b"a");
+    assert_eq!(kind(block_on(plain().run_async(async { 0 }))), ErrorKind::Mismatch);
+    assert_eq!(kind(block_on(plain().run_async_scoped(async { 0 }))), ErrorKind::Mismatch);
+
+    let pay = |payload: &'static [u8]| table.request("payment").fingerprint(payload);
+    make_popular(|| pay(b"a").run(|| 2));
+    assert_eq!(block_on(pay(b"a").run_async(async { 0 })).unwrap().value, 2);
+    assert_eq!(block_on(pay(b"a").run_async_scoped(async { 0 })).unwrap().value, 2);
+    assert_eq!(kind(block_on(pay(b"b").run_async(async { 0 }))), ErrorKind::Mismatch);
+    assert_eq!(kind(block_on(pay(b"b").run_async_scoped(async { 0 }))), ErrorKind::Mismatch);
+}
+
 /// Setting and following a hint hash the key, which would hang here if the shard were locked.
 #[test]
 fn hash_of_a_popular_key_may_call_the_table() {
