@@ -169,8 +169,11 @@ SERVER_STREAMS = {
 }
 
 
-@WSGI_SHOPS
-@pytest.mark.parametrize("server", SERVER_STREAMS)
+# Under uWSGI, Werkzeug itself rejects a consumed body.
+@pytest.mark.parametrize(
+    ("framework", "server"),
+    [(FlaskShop, "gunicorn"), (FlaskShop, "gevent"), *((DjangoShop, server) for server in SERVER_STREAMS)],
+)
 def test_a_body_that_an_outer_middleware_has_consumed_differs_from_a_lost_one(tmp_path, framework, server):
     shop = framework(tmp_path, "client key")
     assert shop.post(TEXT, stream=SERVER_STREAMS[server](b"")) == INCOMPLETE
