@@ -427,27 +427,33 @@ class SessionsOnPostgres(Case):
             with self.engine.connect() as other:
                 return other.scalar(text("SELECT count(*) FROM pg_locks WHERE NOT granted"))
 
-        async def cancel(is_ready):
+        async def cancel(is_ready, unblock):
             async with httpx.AsyncClient(
                 transport=httpx.ASGITransport(self.app), base_url="http://testserver"
             ) as client:
                 sent = asyncio.ensure_future(client.post("/", headers={"Idempotency-Key": self.key}, json={}))
                 await asyncio.to_thread(until, is_ready, "the request")
                 sent.cancel()
+                await asyncio.sleep(0)
+                # Since AnyIO 4.17, a cancelled task waits for its thread.
+                await asyncio.to_thread(unblock)
                 await asyncio.wait([sent])
 
         def problem():
             return self.post().headers.get("Onceflight-Problem")
 
+        def end_endpoint():
+            self.assertEqual(problem(), "in-progress", "the endpoint's thread is still running")
+            release.set()
+
         self.app.user_middleware[0].kwargs["wait"] = 0
-        asyncio.run(cancel(began.is_set))
-        self.assertEqual(problem(), "in-progress", "the endpoint's thread is still running")
-        release.set()
+        asyncio.run(cancel(began.is_set, end_endpoint))
         until(lambda: problem() == "outcome-unknown", "the end of the endpoint")
         self.key = "2"
-        with self.engine.begin() as migration:
+        with self.engine.connect() as migration:
             migration.execute(text("LOCK TABLE onceflight_records"))
-            asyncio.run(cancel(is_waiting_for_lock))
+            asyncio.run(cancel(is_waiting_for_lock, migration.commit))
+        self.assertEqual(len(self.charged), 1)
         until(lambda: problem() is None, "the release of the key")
         self.assertEqual(len(self.charged), 2)
 

@@ -63,10 +63,14 @@ class Exchange:
         """
         client = Client(self._receive, self._send, work.finish_within)
         active = ActiveRequest(work, client, Collector(self._scope["method"], work, _in_shielded_thread, client))
+        check_cancelled = _cancellation_check()
 
         def claim() -> Any:
             work.claim()
-            return self._call_in_thread(active, endpoint) if work.is_leader and not is_async else None
+            if is_async or not work.is_leader:
+                return None
+            check_cancelled()
+            return self._call_in_thread(active, endpoint)
 
         returned = None
         try:
@@ -100,7 +104,6 @@ class Exchange:
     def _call_in_thread(self, active: ActiveRequest, endpoint: Callable[[], Any]) -> Any:
         """Calls a synchronous endpoint. A thread can't be interrupted, so even a cancelled request holds its key until
         the endpoint returns."""
-        _check_cancelled()
         with self._lock:
             self._in_thread = self._enter(active)
             if not self._in_thread:
@@ -210,6 +213,23 @@ def _record_in_trace(error: Exception) -> None:
     """OpenTelemetry ends a request's span when its response is sent, and ignores an exception that arrives later."""
     if (trace := sys.modules.get("opentelemetry.trace")) is not None:
         trace.get_current_span().record_exception(error)
+
+
+def _cancellation_check() -> Callable[[], None]:
+    """Returns a function for a worker thread, which raises if the current task has been cancelled in the meantime.
+
+    AnyIO's own check misses ``Task.cancel``. Since AnyIO 4.17, the task cannot react to that until its thread returns.
+    """
+    task = asyncio.current_task() if running_loop() else None
+    count_cancellations: Callable[[], int] = getattr(task, "cancelling", lambda: 0)
+    earlier_cancellations = count_cancellations()
+
+    def check() -> None:
+        _check_cancelled()
+        if count_cancellations() > earlier_cancellations:
+            raise asyncio.CancelledError
+
+    return check
 
 
 async def _in_shielded_thread(call: Callable[[], T]) -> T:
