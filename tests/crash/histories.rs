@@ -4,6 +4,7 @@
 //! [`caller`](crate::caller), [`combined`] and [`invalidations`] list the invariants.
 //! `ONCEFLIGHT_FAULTS` sets the number of faults.
 
+mod backoff;
 mod combined;
 mod invalidations;
 mod renewer;
@@ -17,6 +18,7 @@ use onceflight::IdempotencyTable;
 use test_support::proxy::Proxy;
 use test_support::servers::Servers;
 
+use self::backoff::Backoff;
 use self::combined::Combined;
 use self::invalidations::Invalidations;
 use self::renewer::Renewer;
@@ -132,8 +134,12 @@ fn work(fixture: &Fixture, url: &str, task: &Task<Point>, ledger: &Ledger) {
                 counters: &counters,
             };
             threads.spawn(move || {
+                let mut backoff = Backoff::new();
                 task.request_keys(&mut random, |key, random| {
-                    caller.request_key(key, Duration::from_millis(random.within(0..100)))
+                    let timeout = Duration::from_millis(random.within(0..100));
+                    let has_response = caller.request_key(key, timeout);
+                    backoff.after_call(has_response, random);
+                    has_response
                 });
             });
         }

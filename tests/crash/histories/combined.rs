@@ -19,6 +19,7 @@ use std::time::Duration;
 use onceflight::{ErrorKind, IdempotencyTable, Response, Role};
 use serde::{Deserialize, Serialize};
 
+use super::backoff::Backoff;
 use super::may_receive_unrecorded;
 use crate::harness::{Fixture, Random, eventually, response};
 use crate::log::Log;
@@ -69,17 +70,21 @@ impl Combined {
 
     /// Makes calls until the process is killed.
     pub fn work(&self, table: &IdempotencyTable, mut random: Random) -> ! {
+        let mut backoff = Backoff::new();
         loop {
             let (is_stale, len) = (random.one_in(2), random.within(1..STALE_KEYS + 1));
             // The permanent keys advance with the clock, so that all workers compete for new ones.
             let first = self.log.now() / 2000 + random.below(STALE_KEYS);
             let key = |at| if is_stale { Key::Stale(at % STALE_KEYS) } else { Key::Permanent(at) };
-            self.call(table, &(first..first + len).map(key).collect::<Vec<_>>(), &mut random);
+            let keys: Vec<_> = (first..first + len).map(key).collect();
+            let has_response = self.call(table, &keys, &mut random);
+            backoff.after_call(has_response, &mut random);
             thread::sleep(Duration::from_millis(random.within(5..30)));
         }
     }
 
-    fn call(&self, table: &IdempotencyTable, keys: &[Key], random: &mut Random) {
+    /// Returns whether any key got a response.
+    fn call(&self, table: &IdempotencyTable, keys: &[Key], random: &mut Random) -> bool {
         let names: Vec<_> = keys.iter().map(|key| format!("{key:?}")).collect();
         let timeout = Duration::from_millis(random.within(0..100));
         let request = |at: usize| {
@@ -101,6 +106,7 @@ impl Combined {
             });
             outcomes
         };
+        let has_response = outcomes.iter().any(Result::is_ok);
         for (key, outcome) in keys.iter().zip(outcomes) {
             match outcome {
                 Ok(it) if matches!(it.role, Role::Overtaken | Role::Unrecorded) => {}
@@ -118,6 +124,7 @@ impl Combined {
                 }
             }
         }
+        has_response
     }
 
     /// Checks the rules, once all workers are dead.

@@ -20,6 +20,7 @@ use onceflight::idempotency::Request;
 use onceflight::{Error, ErrorKind, IdempotencyTable, Role, RunError};
 use serde::{Deserialize, Serialize};
 
+use super::backoff::Backoff;
 use super::renewer::Renewer;
 use crate::harness::{Random, response};
 use crate::log::Log;
@@ -81,6 +82,7 @@ impl Invalidations {
 
     /// Makes calls until the process is killed.
     pub fn work(&self, table: &IdempotencyTable, renewer: &Renewer, mut random: Random) -> ! {
+        let mut backoff = Backoff::new();
         loop {
             let key = random.index(KEYS.len());
             let Key { name, ttl, stale_for } = KEYS[key];
@@ -96,10 +98,12 @@ impl Invalidations {
                 }
                 _ => self.try_run(table, key, &mut random),
             };
+            let has_result = result.is_some();
             if let Some(result) = result {
                 let ended_at = self.log.now();
                 self.log.append(&Event { key, process: process::id(), began_at, ended_at, result });
             }
+            backoff.after_call(has_result, &mut random);
             thread::sleep(Duration::from_millis(random.within(5..30)));
         }
     }
