@@ -19,8 +19,8 @@ use std::time::Duration;
 use onceflight::{ErrorKind, IdempotencyTable, Response, Role};
 use serde::{Deserialize, Serialize};
 
-use super::backoff::Backoff;
 use super::may_receive_unrecorded;
+use super::timeouts::Timeouts;
 use crate::harness::{Fixture, Random, eventually, response};
 use crate::log::Log;
 
@@ -55,13 +55,18 @@ struct Event {
 
 pub struct Combined {
     log: Log<Event>,
+    timeouts: Timeouts,
     /// The times at which a server was lost. Only the test's own process knows them.
     losses: Vec<u64>,
 }
 
 impl Combined {
     pub fn open(directory: &Path) -> Self {
-        Self { log: Log::open(directory.join("combined")), losses: Vec::new() }
+        Self {
+            log: Log::open(directory.join("combined")),
+            timeouts: Timeouts::open(directory),
+            losses: Vec::new(),
+        }
     }
 
     pub fn record_loss(&mut self) {
@@ -70,23 +75,19 @@ impl Combined {
 
     /// Makes calls until the process is killed.
     pub fn work(&self, table: &IdempotencyTable, mut random: Random) -> ! {
-        let mut backoff = Backoff::new();
         loop {
             let (is_stale, len) = (random.one_in(2), random.within(1..STALE_KEYS + 1));
             // The permanent keys advance with the clock, so that all workers compete for new ones.
             let first = self.log.now() / 2000 + random.below(STALE_KEYS);
             let key = |at| if is_stale { Key::Stale(at % STALE_KEYS) } else { Key::Permanent(at) };
-            let keys: Vec<_> = (first..first + len).map(key).collect();
-            let has_response = self.call(table, &keys, &mut random);
-            backoff.after_call(has_response, &mut random);
+            self.call(table, &(first..first + len).map(key).collect::<Vec<_>>(), &mut random);
             thread::sleep(Duration::from_millis(random.within(5..30)));
         }
     }
 
-    /// Returns whether any key got a response.
-    fn call(&self, table: &IdempotencyTable, keys: &[Key], random: &mut Random) -> bool {
+    fn call(&self, table: &IdempotencyTable, keys: &[Key], random: &mut Random) {
         let names: Vec<_> = keys.iter().map(|key| format!("{key:?}")).collect();
-        let timeout = Duration::from_millis(random.within(0..100));
+        let timeout = self.timeouts.choose(random);
         let request = |at: usize| {
             let request = table.request(&names[at]).ttl(LONG).timeout(timeout);
             if matches!(keys[at], Key::Stale(_)) { request.renew_before(LONG) } else { request }
@@ -106,7 +107,6 @@ impl Combined {
             });
             outcomes
         };
-        let has_response = outcomes.iter().any(Result::is_ok);
         for (key, outcome) in keys.iter().zip(outcomes) {
             match outcome {
                 Ok(it) if matches!(it.role, Role::Overtaken | Role::Unrecorded) => {}
@@ -124,7 +124,6 @@ impl Combined {
                 }
             }
         }
-        has_response
     }
 
     /// Checks the rules, once all workers are dead.

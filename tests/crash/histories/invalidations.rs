@@ -20,8 +20,8 @@ use onceflight::idempotency::Request;
 use onceflight::{Error, ErrorKind, IdempotencyTable, Role, RunError};
 use serde::{Deserialize, Serialize};
 
-use super::backoff::Backoff;
 use super::renewer::Renewer;
+use super::timeouts::Timeouts;
 use crate::harness::{Random, response};
 use crate::log::Log;
 
@@ -73,16 +73,19 @@ enum CallResult {
 
 pub struct Invalidations {
     log: Log<Event>,
+    timeouts: Timeouts,
 }
 
 impl Invalidations {
     pub fn open(directory: &Path) -> Self {
-        Self { log: Log::open(directory.join("invalidations")) }
+        Self {
+            log: Log::open(directory.join("invalidations")),
+            timeouts: Timeouts::open(directory),
+        }
     }
 
     /// Makes calls until the process is killed.
     pub fn work(&self, table: &IdempotencyTable, renewer: &Renewer, mut random: Random) -> ! {
-        let mut backoff = Backoff::new();
         loop {
             let key = random.index(KEYS.len());
             let Key { name, ttl, stale_for } = KEYS[key];
@@ -98,12 +101,10 @@ impl Invalidations {
                 }
                 _ => self.try_run(table, key, &mut random),
             };
-            let has_result = result.is_some();
             if let Some(result) = result {
                 let ended_at = self.log.now();
                 self.log.append(&Event { key, process: process::id(), began_at, ended_at, result });
             }
-            backoff.after_call(has_result, &mut random);
             thread::sleep(Duration::from_millis(random.within(5..30)));
         }
     }
@@ -115,7 +116,7 @@ impl Invalidations {
         key: usize,
         random: &mut Random,
     ) -> Option<CallResult> {
-        let timeout = Duration::from_millis(random.within(0..100));
+        let timeout = self.timeouts.choose(random);
         let mut has_run = false;
         let result = KEYS[key].request(table).timeout(timeout).try_run(|| {
             has_run = true;
