@@ -155,3 +155,18 @@ class DefaultEventLoop(unittest.TestCase):
             queue.bind(("127.0.0.1", 0))
             queue.connect(queue.getsockname())
             asyncio.run(main(queue))
+
+    def test_a_stopped_read_does_not_fail_a_program_that_gathers_all_tasks(self):
+        async def main(queue, has_started):
+            reader = _SocketReader(queue.fileno())
+            reader.start(asyncio.get_running_loop(), lambda: None)
+            if has_started:
+                await asyncio.sleep(0)
+            reader.stop()
+            others = asyncio.all_tasks() - {asyncio.current_task()}
+            return await asyncio.wait_for(asyncio.gather(*others, return_exceptions=True), PATIENCE)
+
+        for has_started in False, True:
+            with self.subTest(has_started=has_started), socket.socket(type=socket.SOCK_DGRAM) as queue:
+                queue.bind(("127.0.0.1", 0))
+                self.assertEqual(asyncio.run(main(queue, has_started)), [None])
