@@ -12,7 +12,7 @@
 # make sanitize  ThreadSanitizer, AddressSanitizer, and the bounds of instructions and allocations
 # make verify    the same, and the mutation tests whose source or test differs from BASE (HEAD~1)
 # make platforms the tests for Windows (under Wine), musl and ARM64 (under QEMU), and a build for macOS; installs its toolchains
-# make nightly   everything else but a soak: an hour or two
+# make nightly   everything else but a soak: about three hours
 # make soak      all mutation tests, and the long random runs; scripts/suites.py says how much of each
 # make clean     everything that was built
 
