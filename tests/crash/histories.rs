@@ -7,7 +7,6 @@
 mod combined;
 mod invalidations;
 mod renewer;
-mod timeouts;
 
 use std::process::Command;
 use std::time::Duration;
@@ -21,7 +20,6 @@ use test_support::servers::Servers;
 use self::combined::Combined;
 use self::invalidations::Invalidations;
 use self::renewer::Renewer;
-use self::timeouts::Timeouts;
 use crate::caller::{self, Caller, Counters};
 use crate::faulty_store::Point;
 use crate::harness::{Fixture, Random, env_number, eventually, on_every_store, seed};
@@ -48,7 +46,6 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
     let mut workers = [0, 1, 2].map(|number| deployment.worker(number, random.next(), 0));
     let (mut last, mut offset) = (0, 0);
     let mut combined = Combined::open(&fixture.dir);
-    let timeouts = Timeouts::open(&fixture.dir);
     let mut record_loss = || {
         ledger.record(&Entry::ServerLost);
         combined.record_loss();
@@ -75,13 +72,13 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
             5 => deployment.lose_stalled_server(&mut record_loss),
             _ => random.of(&deployment.clocks).set(random.within(0..60).cast_signed() - 30),
         }
-        last = timeouts.wait_for("progress after a fault", || {
+        last = eventually("progress after a fault", || {
             thread::sleep(MIN_TIME_BETWEEN_FAULTS);
             ledger.highest_key_from(&mut offset).filter(|key| *key > last)
         });
     }
     let invalidations = Invalidations::open(&fixture.dir);
-    timeouts.wait_for("every kind of call", || invalidations.has_every_call().then_some(()));
+    eventually("every kind of call", || invalidations.has_every_call().then_some(()));
     for mut worker in workers {
         worker.kill();
         worker.expect_killed();
@@ -119,7 +116,6 @@ fn work(fixture: &Fixture, url: &str, task: &Task<Point>, ledger: &Ledger) {
     let (crash_plan, counters) = (CrashPlan::none(), Counters::default());
     let combined = Combined::open(&fixture.dir);
     let invalidations = Invalidations::open(&fixture.dir);
-    let timeouts = &Timeouts::open(&fixture.dir);
     thread::scope(|threads| {
         threads.spawn(|| combined.work(&table, Random(!task.seed)));
         // Two threads make these calls, so that one can follow the other.
@@ -137,7 +133,7 @@ fn work(fixture: &Fixture, url: &str, task: &Task<Point>, ledger: &Ledger) {
             };
             threads.spawn(move || {
                 task.request_keys(&mut random, |key, random| {
-                    caller.request_key(key, timeouts.choose(random))
+                    caller.request_key(key, Duration::from_millis(random.within(0..100)))
                 });
             });
         }

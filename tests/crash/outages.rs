@@ -83,11 +83,7 @@ fn outage(fixture: &Fixture, servers: &Servers, down: &str, up: &str, loses_reco
         if down == "kill" {
             ledger.record(&Entry::ServerLost);
         }
-        // Callers that follow a lead in the store may only time out, so the load skips that key
-        // until it has seen failures.
-        let interrupted_key = next.fetch_add(1, Ordering::Relaxed);
         await_more(&counters.failures, 5);
-        next.store(interrupted_key, Ordering::Relaxed);
         // This may succeed in a cluster, if the key is on another server.
         let completed = caller::assert_timely(STORE_TIMEOUT, || lead.complete(response("held")));
         servers.control(server, up);

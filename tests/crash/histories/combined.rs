@@ -20,7 +20,6 @@ use onceflight::{ErrorKind, IdempotencyTable, Response, Role};
 use serde::{Deserialize, Serialize};
 
 use super::may_receive_unrecorded;
-use super::timeouts::Timeouts;
 use crate::harness::{Fixture, Random, eventually, response};
 use crate::log::Log;
 
@@ -55,18 +54,13 @@ struct Event {
 
 pub struct Combined {
     log: Log<Event>,
-    timeouts: Timeouts,
     /// The times at which a server was lost. Only the test's own process knows them.
     losses: Vec<u64>,
 }
 
 impl Combined {
     pub fn open(directory: &Path) -> Self {
-        Self {
-            log: Log::open(directory.join("combined")),
-            timeouts: Timeouts::open(directory),
-            losses: Vec::new(),
-        }
+        Self { log: Log::open(directory.join("combined")), losses: Vec::new() }
     }
 
     pub fn record_loss(&mut self) {
@@ -87,7 +81,7 @@ impl Combined {
 
     fn call(&self, table: &IdempotencyTable, keys: &[Key], random: &mut Random) {
         let names: Vec<_> = keys.iter().map(|key| format!("{key:?}")).collect();
-        let timeout = self.timeouts.choose(random);
+        let timeout = Duration::from_millis(random.within(0..100));
         let request = |at: usize| {
             let request = table.request(&names[at]).ttl(LONG).timeout(timeout);
             if matches!(keys[at], Key::Stale(_)) { request.renew_before(LONG) } else { request }

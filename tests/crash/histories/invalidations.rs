@@ -21,7 +21,6 @@ use onceflight::{Error, ErrorKind, IdempotencyTable, Role, RunError};
 use serde::{Deserialize, Serialize};
 
 use super::renewer::Renewer;
-use super::timeouts::Timeouts;
 use crate::harness::{Random, response};
 use crate::log::Log;
 
@@ -73,15 +72,11 @@ enum CallResult {
 
 pub struct Invalidations {
     log: Log<Event>,
-    timeouts: Timeouts,
 }
 
 impl Invalidations {
     pub fn open(directory: &Path) -> Self {
-        Self {
-            log: Log::open(directory.join("invalidations")),
-            timeouts: Timeouts::open(directory),
-        }
+        Self { log: Log::open(directory.join("invalidations")) }
     }
 
     /// Makes calls until the process is killed.
@@ -116,7 +111,7 @@ impl Invalidations {
         key: usize,
         random: &mut Random,
     ) -> Option<CallResult> {
-        let timeout = self.timeouts.choose(random);
+        let timeout = Duration::from_millis(random.within(0..100));
         let mut has_run = false;
         let result = KEYS[key].request(table).timeout(timeout).try_run(|| {
             has_run = true;
