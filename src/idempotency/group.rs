@@ -24,7 +24,7 @@ use super::listener::Subscription;
 use super::request::ClaimRequest;
 use super::work_error;
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::Timestamp;
+use crate::platform::clock::{NEVER, Timestamp};
 use crate::store::{RecordId, RecordKey, Response, Token};
 use crate::table::internal::{
     BeginOutcome, BytesKey, Completion, Granted, MemoryTable, RemoteLead, Settle, SharedValue,
@@ -120,8 +120,9 @@ pub(crate) struct ClaimPermit {
     pub subscription: Option<Subscription>,
     /// Whether another connection's transaction had locked the record at the last claim.
     pub is_locked: bool,
-    /// When the current series of failed store requests began.
-    pub failing_since: Option<Timestamp>,
+    /// When the group's current series of failed store requests began, or `NEVER`. The next holder
+    /// inherits this time, because each holder may leave before `store_timeout` has passed.
+    failing_since: Timestamp,
     /// The lead of another process that the holder has waited for most recently.
     remote: Option<Arc<RemoteLead>>,
 }
@@ -187,7 +188,7 @@ impl LocalGroups {
     /// of a later lead.
     pub fn pass_on(&self, group: u64, lead: SeenLead, end: LeadEnd) {
         let id = lead_id(group);
-        let _ = self.flights.set_note(id, [lead.epoch, lead.seen_at.0]);
+        let _ = self.flights.set_note(id, [lead.epoch, lead.seen_at.0, NEVER]);
         let _ = match end {
             LeadEnd::Abandoned => self.flights.release(id, true),
             LeadEnd::Unused => self.flights.release(id, false),
@@ -264,15 +265,17 @@ impl ClaimPermit {
             is_first: granted.attempt == 1 && !has_rejoined,
             subscription: None,
             is_locked: false,
-            failing_since: None,
+            failing_since: NEVER,
             remote: None,
         };
         if granted.attempt > 1
             && let Ok(details) = groups.flights.details(granted.id)
-            && let Some([epoch, sequence]) = details.note
+            && let Some([epoch, sequence, failing_since]) = details.note
             && Sequence(sequence) > tracked_key.forgotten_at
         {
-            (permit.awaited, permit.last_in_progress) = (Some(epoch), Sequence(sequence));
+            permit.awaited = Some(epoch);
+            permit.last_in_progress = Sequence(sequence);
+            permit.failing_since = failing_since;
         }
         permit.token = Token::draw()?;
         Ok(permit)
@@ -288,7 +291,7 @@ impl ClaimPermit {
     pub fn follow(&mut self, lead: SeenLead) {
         if self.awaited.is_none() {
             (self.awaited, self.last_in_progress) = (Some(lead.epoch), lead.seen_at);
-            self.save_for_next_holder(lead.epoch);
+            self.save_for_next_holder();
         }
     }
 
@@ -302,7 +305,7 @@ impl ClaimPermit {
         }
         if *self.awaited.get_or_insert(epoch) == epoch {
             self.last_in_progress = sequence;
-            self.save_for_next_holder(epoch);
+            self.save_for_next_holder();
         } else {
             self.has_successor = true;
         }
@@ -329,8 +332,34 @@ impl ClaimPermit {
         }
     }
 
-    fn save_for_next_holder(&self, epoch: u64) {
-        let _ = self.groups.flights.set_note(lead_id(self.group), [epoch, self.last_in_progress.0]);
+    /// Returns whether a store request of the group has failed since its last successful claim.
+    pub fn is_store_failing(&self) -> bool {
+        self.failing_since != NEVER
+    }
+
+    /// Records the failure of a store request that was sent at `sent`. Returns when the current
+    /// series of failures began.
+    pub fn record_store_failure(&mut self, sent: Timestamp) -> Timestamp {
+        if !self.is_store_failing() {
+            self.failing_since = sent;
+            self.save_for_next_holder();
+        }
+        self.failing_since
+    }
+
+    /// Ends the current series of failures, so that a later outage gets the full `store_timeout`.
+    pub fn record_store_success(&mut self) {
+        if self.is_store_failing() {
+            self.failing_since = NEVER;
+            self.save_for_next_holder();
+        }
+    }
+
+    fn save_for_next_holder(&self) {
+        if let Some(epoch) = self.awaited {
+            let note = [epoch, self.last_in_progress.0, self.failing_since];
+            let _ = self.groups.flights.set_note(lead_id(self.group), note);
+        }
     }
 
     /// Resolves the group, unless all its followers began too late for this outcome.

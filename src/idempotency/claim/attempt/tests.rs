@@ -3,6 +3,7 @@ use std::thread;
 use super::*;
 use crate::idempotency::IdempotencyTable;
 use crate::idempotency::group::GroupOutcome;
+use crate::platform::clock;
 use crate::store::{MemoryStore, Response};
 
 /// Otherwise it would get the forgotten response from a request that was sent before the `forget`.
@@ -64,4 +65,47 @@ fn follower_shares_the_response_of_a_redirected_lead() {
         shared.driver.complete(lead.id, &Response::new(1, b"done"), None).unwrap();
         assert!(matches!(follower.join().unwrap(), Ok(Begun::Shared(_))));
     });
+}
+
+#[test]
+fn next_holder_inherits_the_start_of_an_outage() {
+    let (_, step) = fail_after_handover(|_, permit| drop(permit));
+    assert!(matches!(step, ClaimStep::Done(Err(error)) if error.kind() == ErrorKind::Store));
+}
+
+#[test]
+fn next_holder_waits_again_after_a_successful_claim() {
+    let (state, _) = fail_after_handover(|holder, permit| drop(holder.claim(permit)));
+    assert!(matches!(state, ClaimState::Watching(..)));
+}
+
+/// Lets a follower of another process see a store failure, and pass its permit on through `leave`.
+/// Returns what the next holder does about a failure that is more than `store_timeout` later.
+fn fail_after_handover(leave: impl FnOnce(&mut ClaimAttempt, ClaimPermit)) -> Transition {
+    const STORE_TIMEOUT: Duration = Duration::from_millis(20);
+    const LONG: Duration = Duration::from_secs(3600);
+    let store = Arc::new(MemoryStore::new());
+    let other = IdempotencyTable::builder().lease(LONG).over(store.clone()).unwrap();
+    let _lead = other.begin("k").unwrap();
+    let table = IdempotencyTable::builder().store_timeout(STORE_TIMEOUT).over(store).unwrap();
+    let join = || {
+        let request = table.request("k").timeout(LONG).claim_request().unwrap();
+        let mut attempt = ClaimAttempt::new(&table.shared, request, None);
+        assert!(attempt.advance().is_none());
+        attempt
+    };
+    let mut first = join();
+    let mut second = join();
+    let permit = first.take_permit().unwrap();
+    let (ClaimState::Watching(mut permit, _), _) = first.claim(permit) else {
+        panic!("another process leads")
+    };
+    permit.record_store_failure(clock::now());
+    thread::sleep(STORE_TIMEOUT * 2);
+    leave(&mut first, permit);
+
+    assert!(second.advance().is_none());
+    let permit = second.take_permit().unwrap();
+    // The request's time is in the future, so that a slow machine can't use up `store_timeout`.
+    second.on_store_error(permit, from_now(LONG), Error::store("it is stopped"))
 }
