@@ -172,6 +172,23 @@ class Loops(Sqlite, unittest.TestCase):
         self.assertEqual(await table.aio.run(key, self.fail), "paid")
 
     @bounded
+    async def test_a_result_is_stored_if_all_tasks_are_cancelled_after_the_work(self):
+        table = self.table()
+        for iterations in range(1, 5):
+            key, gate = self.key(), Gate("paid")
+            own_tasks = asyncio.all_tasks()
+            leader = asyncio.ensure_future(table.aio.run(key, gate))
+            await gate.started.wait()
+            gate.open.set()
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+            for task in asyncio.all_tasks() - own_tasks:
+                task.cancel()
+            await asyncio.wait([leader])
+            self.assertEqual(await table.aio.run(key, gate), "paid")
+            self.assertEqual(gate.calls, 1)
+
+    @bounded
     async def test_a_store_that_hangs_is_told_with_its_reason(self):
         table = self.table(store_timeout=0.2)
         locker = await asyncio.to_thread(self.locked)
