@@ -121,7 +121,8 @@ pub(crate) struct ClaimPermit {
     /// Whether another connection's transaction had locked the record at the last claim.
     pub is_locked: bool,
     /// When the group's current series of failed store requests began, or `NEVER`. The next holder
-    /// inherits this time, because each holder may leave before `store_timeout` has passed.
+    /// inherits this time with the awaited lead, because each holder may leave before
+    /// `store_timeout` has passed.
     failing_since: Timestamp,
     /// The lead of another process that the holder has waited for most recently.
     remote: Option<Arc<RemoteLead>>,
@@ -332,7 +333,7 @@ impl ClaimPermit {
         }
     }
 
-    /// Returns whether a store request of the group has failed since its last successful claim.
+    /// Returns whether a store request of the group has failed since its last answered claim.
     pub fn is_store_failing(&self) -> bool {
         self.failing_since != NEVER
     }
@@ -347,9 +348,12 @@ impl ClaimPermit {
         self.failing_since
     }
 
-    /// Ends the current series of failures, so that a later outage gets the full `store_timeout`.
-    pub fn record_store_success(&mut self) {
-        if self.is_store_failing() {
+    /// Ends the current series of failures if the store has answered a claim, so that a later
+    /// outage gets the full `store_timeout`. `Timeout` is the store's answer for a locked record.
+    /// `result` must include the hook's review, or a failing review would be retried forever.
+    pub fn record_claim<T>(&mut self, result: &Result<T, Error>) {
+        let is_answered = result.as_ref().err().is_none_or(|it| it.kind() == ErrorKind::Timeout);
+        if is_answered && self.is_store_failing() {
             self.failing_since = NEVER;
             self.save_for_next_holder();
         }

@@ -79,6 +79,13 @@ fn next_holder_waits_again_after_a_successful_claim() {
     assert!(matches!(state, ClaimState::Watching(..)));
 }
 
+#[test]
+fn next_holder_waits_again_after_a_claim_of_a_locked_record() {
+    let locked = Err::<(), _>(ErrorKind::Timeout.into());
+    let (state, _) = fail_after_handover(|_, mut permit| permit.record_claim(&locked));
+    assert!(matches!(state, ClaimState::Watching(..)));
+}
+
 /// Lets a follower of another process see a store failure, and pass its permit on through `leave`.
 /// Returns what the next holder does about a failure that is more than `store_timeout` later.
 fn fail_after_handover(leave: impl FnOnce(&mut ClaimAttempt, ClaimPermit)) -> Transition {
