@@ -371,10 +371,8 @@ impl SessionTable {
         let Some(changes) = self.changes.as_mut().filter(|changes| !changes.has_removed()) else {
             return Ok(false);
         };
-        let (Some(last), true) = (stamps.last, stamps.base_stamp == self.lru.base_stamp) else {
-            return Ok(false);
-        };
-        if header.limits != self.limits {
+        let Some(last) = stamps.last else { return Ok(false) };
+        if stamps.base_stamp != self.lru.base_stamp || header.limits != self.limits {
             return Ok(false);
         }
         let unsaved = changes.slots.clone();

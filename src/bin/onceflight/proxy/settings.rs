@@ -170,7 +170,8 @@ pub fn recipe(name: &str) -> Result<&'static str, String> {
 fn occurrences(parser: &Command, matches: &ArgMatches) -> Vec<Setting> {
     let mut found = Vec::new();
     for arg in parser.get_arguments() {
-        let (id, Some(flag)) = (arg.get_id().as_str(), arg.get_long()) else { continue };
+        let id = arg.get_id().as_str();
+        let Some(flag) = arg.get_long() else { continue };
         if matches.value_source(id) != Some(ValueSource::CommandLine) {
             continue;
         }
