@@ -75,7 +75,7 @@ fn next_holder_inherits_the_start_of_an_outage() {
 
 #[test]
 fn next_holder_waits_again_after_a_successful_claim() {
-    let (state, _) = fail_after_handover(|holder, permit| drop(holder.claim(permit)));
+    let (state, _) = fail_after_handover(|mut holder, permit| drop(holder.claim(permit)));
     assert!(matches!(state, ClaimState::Watching(..)));
 }
 
@@ -88,7 +88,7 @@ fn next_holder_waits_again_after_a_claim_of_a_locked_record() {
 
 /// Lets a follower of another process see a store failure, and pass its permit on through `leave`.
 /// Returns what the next holder does about a failure that is more than `store_timeout` later.
-fn fail_after_handover(leave: impl FnOnce(&mut ClaimAttempt, ClaimPermit)) -> Transition {
+pub(super) fn fail_after_handover(leave: impl FnOnce(ClaimAttempt, ClaimPermit)) -> Transition {
     const STORE_TIMEOUT: Duration = Duration::from_millis(20);
     const LONG: Duration = Duration::from_secs(3600);
     let store = Arc::new(MemoryStore::new());
@@ -109,7 +109,7 @@ fn fail_after_handover(leave: impl FnOnce(&mut ClaimAttempt, ClaimPermit)) -> Tr
     };
     permit.record_store_failure(clock::now());
     thread::sleep(STORE_TIMEOUT * 2);
-    leave(&mut first, permit);
+    leave(first, permit);
 
     assert!(second.advance().is_none());
     let permit = second.take_permit().unwrap();
