@@ -5,7 +5,7 @@ from enum import Enum, unique
 
 @unique
 class Difference(Enum):
-    """Each value is the sentence of the manual that documents the difference. ``skips.py`` checks that it exists."""
+    """Each value is the text of the manual that documents the difference. ``skips.py`` checks that it exists."""
 
     COMMITS_WITH_RESPONSE = (
         "The view's rows and its response commit together, even if a `transaction.atomic` decorator is below `@once`."
@@ -22,8 +22,8 @@ class Difference(Enum):
         "In Django, an identical retry gets 409 `carried-out` after `login()`, `logout()` or `session.flush()`, and"
         " after a guest's first form with the hidden field."
     )
-    EVERY_WRITE_NEEDS_KEY = "The view runs once per client key, which is required."
-    FAILURE_BLOCKS = "A failure blocks the key."
+    EVERY_WRITE_NEEDS_KEY = "The view requires a client key and runs once for it"
+    FAILURE_BLOCKS = "a failure blocks the key"
     FAILURE_NOT_SHARED = (
         "A duplicate that is waiting never receives a response that is not stored, and is treated like a later retry."
     )
