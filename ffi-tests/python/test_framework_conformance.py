@@ -44,11 +44,18 @@ class Frameworks(test_wsgi_conformance.Suite, unittest.TestCase):
     def test_fastapi_without_once(self):
         self.passes(self.python, "fastapi plain")
 
-    def test_frameworks_on_database_servers(self):
-        for framework, variable in ("flask", "POSTGRES"), ("fastapi", "MYSQL"), ("django", "POSTGRES"):
-            with self.subTest(framework):
-                store = os.environ.get(f"ONCEFLIGHT_TEST_{variable}") or self.skipTest(f"no {variable}")
-                self.passes(self.python, f"{framework} once", f"{framework}-once-network", store=store)
+    def test_django_on_postgres(self):
+        self.passes_on_server("django", "POSTGRES")
+
+    def test_flask_on_postgres(self):
+        self.passes_on_server("flask", "POSTGRES")
+
+    def test_fastapi_on_mysql(self):
+        self.passes_on_server("fastapi", "MYSQL")
+
+    def passes_on_server(self, framework, variable):
+        store = os.environ.get(f"ONCEFLIGHT_TEST_{variable}") or self.skipTest(f"no {variable}")
+        self.passes(self.python, f"{framework} once", f"{framework}-once-network", store=store)
 
 
 class CAbi(test_wsgi_conformance.Suite, unittest.TestCase):
