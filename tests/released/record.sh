@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 here=$PWD/tests/released
-latest=181e1ff
+latest=ccb6520
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 python=$target/tools/bin/python
 packages=(--locked --package onceflight --package onceflight-c --all-features)
@@ -15,6 +15,7 @@ declare -A modules=(
     [82f168f]='credentials locks program'
     [30fc792]='program readers'
     [181e1ff]='program readers'
+    [ccb6520]='program readers'
 )
 
 # Each release has its own target directory, because its C library would overwrite the current one.
@@ -61,7 +62,7 @@ if [[ ${1:-interface} == interface ]]; then
 fi
 
 if [[ ${1:-data} == data ]]; then
-    for release in ${2:-d6d4f8b 5f91736 182a19c 82f168f 30fc792 181e1ff}; do
+    for release in ${2:-d6d4f8b 5f91736 182a19c 82f168f 30fc792 181e1ff ccb6520}; do
         # shellcheck disable=SC2086 # Each module is a separate word.
         write "$release" ${modules[$release]}
     done

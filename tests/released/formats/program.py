@@ -266,6 +266,10 @@ class JobsOf181e1ff(JobsOf82f168f):
     fixture = "181e1ff/jobs"
 
 
+class JobsOfCcb6520(JobsOf82f168f):
+    fixture = "ccb6520/jobs"
+
+
 class Orders(Case):
     fixture, has_notes = "5f91736/proxy", True
 
@@ -348,6 +352,17 @@ class OrdersOf181e1ff(Orders):
             for key in (uuid(8), "13"):
                 self.assertEqual(new.order(key, {**API_KEY, **CART}), "201 old")
                 self.assertEqual(new.order(key, CART), "409 carried-out")
+
+
+class OrdersOfCcb6520(OrdersOf181e1ff):
+    """That release marked a guest's response with the request's cookies."""
+
+    fixture = "ccb6520/proxy"
+
+    def test_order_of_a_guest_is_not_replayed_to_another_guest(self) -> None:
+        with proxy(self.store, b"new", *SESSION) as new:
+            for key in (uuid(7), "12"):
+                self.assertEqual(new.order(key, {"Cookie": "cart=bob"}), "409 carried-out")
 
 
 class OrdersOfD6d4f8b(Orders):

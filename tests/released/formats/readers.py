@@ -79,3 +79,7 @@ class Readers(unittest.TestCase):
 
 class ReadersOf181e1ff(Readers):
     fixture = "181e1ff/readers"
+
+
+class ReadersOfCcb6520(Readers):
+    fixture = "ccb6520/readers"
