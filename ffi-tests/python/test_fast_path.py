@@ -1,4 +1,4 @@
-"""Tests the in-memory fast paths: hits that do not call the library, and a function with its own ``ttl``."""
+"""Tests the in-memory fast paths: hits that do not call the library, ``ttl``, ``timeout`` and exceptions."""
 
 import asyncio
 import ctypes
@@ -7,15 +7,16 @@ import itertools
 import math
 import os
 import random
+import signal
 import sys
 import threading
 import time
 import unittest
 import weakref
-from datetime import date
+from datetime import date, timedelta
 from unittest import mock
 
-from onceflight import Closed, Mismatch, NotKept, Table, dedupe
+from onceflight import Closed, Mismatch, NotKept, Table, Timeout, dedupe
 from onceflight._common import clock
 from onceflight._table.native_cache import NativeCache
 
@@ -276,6 +277,54 @@ class OwnTtl(unittest.TestCase):
             self.assertRaises(Interrupt, rows, 1)
             self.assertIs(followers[1].result(), rows(1))
             self.assertEqual(table.stats().timeouts, 0)
+
+
+def callers_with(timeout, table, work):
+    """Returns each way of calling ``work`` with this timeout, under the key "key"."""
+    decorated = dedupe(table, key=lambda: "key", scope="", timeout=timeout)(work)
+    return [decorated, lambda: table.run("key", work, timeout=timeout)]
+
+
+class Timeouts(unittest.TestCase):
+    def test_leader_takes_the_fast_path(self):
+        table = Table()
+        for timeout in (0, 0.5, timedelta(seconds=5), math.inf):
+            for call in callers_with(timeout, table, lambda: 7):
+                with mock.patch.object(table, "_follow", self.fail):
+                    self.assertEqual(call(), 7)
+
+    def test_follower_times_out_and_is_counted_once(self):
+        for timeout in (0, 0.0001, timedelta(milliseconds=1)):
+            table = Table()
+            lead = table.begin("key")
+            for call in callers_with(timeout, table, self.fail):
+                self.assertRaises(Timeout, call)
+            self.assertRaises(Timeout, table.run, "key", self.fail, timeout=timeout, copy=True)
+            self.assertEqual(table.stats().timeouts, 3)
+            lead.cancel()
+
+    def test_promoted_follower_caches_for_the_table_ttl(self):
+        table = Table(completed_ttl=LONG)
+        for call in callers_with(LONG, table, lambda: Value()):
+            table.clear()
+            lead = table.begin("key")
+            follower = Thread(call)
+            until_waiting(table, 1)
+            lead.cancel()
+            self.assertIs(follower.result(), call())
+        self.assertEqual(table.stats().timeouts, 0)
+
+    def test_invalid_timeout_fails_before_the_work(self):
+        for timeout, error in ((-1, ValueError), (math.nan, ValueError), ("5", TypeError)):
+            for call in callers_with(timeout, Table(), self.fail):
+                self.assertRaises(error, call)
+
+
+class Exceptions(unittest.TestCase):
+    def test_signal_handlers_are_not_converted_to_enums(self):
+        with mock.patch.object(signal, "Handlers") as convert:
+            self.assertRaises(KeyError, Table().run, "key", lambda: {}["missing"])
+        convert.assert_not_called()
 
 
 if __name__ == "__main__":

@@ -360,7 +360,7 @@ class Cases(Hangs):
     def test_function_that_takes_over_is_logged_only_after_two_expired_leases(self):
         clock = Clock(self)
         # Without options, an in-memory table takes its fast path.
-        for expiries, options in itertools.product((1, 2), ({}, {"timeout": PATIENCE})):
+        for expiries, options in itertools.product((1, 2), ({}, {"lease": LONG})):
             self.messages.clear()
             table, key, work, leads = self.table(lease=LONG, heartbeat=False), self.key(), Work(self), []
             for _ in range(expiries):

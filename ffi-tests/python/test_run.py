@@ -220,7 +220,7 @@ class Lifetimes(unittest.TestCase):
             raise KeyboardInterrupt
 
         with unittest.mock.patch.object(_run, "Response", interrupted), self.assertRaises(KeyboardInterrupt):
-            table.run("k", self.fail, timeout=PATIENCE)
+            table.run("k", self.fail, ttl=60)
         free = _run.raw_free
 
         def freed(pointer):

@@ -125,7 +125,7 @@ def dedupe(
         def terms(args: Any, kwargs: Any) -> Dict[str, Any]:
             return options if fingerprint is None else {**options, "fingerprint": fingerprint(*args, **kwargs)}
 
-        has_terms = copy or callable(ttl) or any(each is not None for each in (timeout, lease, fingerprint))
+        has_terms = copy or callable(ttl) or any(each is not None for each in (lease, fingerprint))
         has_terms = has_terms or bool(ages) or any(table._staleness)
         is_quick = not has_terms and not table._durable and type(table).run is Table.run
         is_quick = is_quick and (ttl is not None or not table._lacks_ttl)
@@ -139,7 +139,8 @@ def dedupe(
         elif _flags(fn) & inspect.CO_GENERATOR:
             decorated = _for_generators(table, fn, names, terms, background)
         else:
-            decorated = _for_threads(table, fn, names, terms, to_ms(fixed_ttl, table._ttl_ms) if is_quick else None, find)
+            ttl_ms = to_ms(fixed_ttl, table._ttl_ms) if is_quick else None
+            decorated = _for_threads(table, fn, names, terms, ttl_ms, timeout, find)
         decorated.cache_clear = cache_clear_of(table, fn, None if scope == "" else names.prefix)
         if scope is None and key is not None and key_ignores_instance(fn, key):
             names.owners = Owners(fn, decorated, table._durable)
@@ -205,7 +206,15 @@ class DefaultNames(Names):
 Terms = Callable[[Any, Any], Dict[str, Any]]
 
 
-def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Terms, ttl_ms: Optional[int], find: Any) -> Any:
+def _for_threads(
+    table: Table,
+    fn: Callable[..., Any],
+    names: Names,
+    terms: Terms,
+    ttl_ms: Optional[int],
+    timeout: Optional[Duration],
+    find: Any,
+) -> Any:
     """``ttl_ms`` None: the quick path can't be taken."""
 
     def once(*args: Any, **kwargs: Any) -> Any:
@@ -214,7 +223,7 @@ def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Term
         elif type(name := find(args, kwargs)) is not bytes:
             return name.value
         if ttl_ms is not None and len(name) <= KEY_LEN:
-            return call(table, name, fn, args, kwargs, ttl_ms)
+            return call(table, name, fn, args, kwargs, ttl_ms, timeout)
         names.check_once()
         with Call(fn, names, name, args, kwargs) as work:
             return table.run(name, work, **terms(args, kwargs))

@@ -23,6 +23,10 @@ _COROUTINE = inspect.CO_COROUTINE | inspect.CO_ITERABLE_COROUTINE
 
 MAX_CHAIN_LEN = 100  # This limits the length of an exception chain that is searched.
 
+_SIGNALS = tuple(signal.valid_signals())
+# The public function converts each handler to an enum, which takes twenty times as long as looking it up.
+_getsignal = getattr(signal, "_signal", signal).getsignal
+
 AWAIT = "have it awaited by table.aio.run, which takes a coroutine function"
 
 
@@ -63,7 +67,7 @@ def is_time_limit(error: BaseException) -> bool:
     """
     if threading.current_thread() is not threading.main_thread():
         return False
-    handlers = [signal.getsignal(number) for number in signal.valid_signals()]
+    handlers = filter(callable, map(_getsignal, _SIGNALS))
     codes = {getattr(handler, "__code__", None) for handler in handlers} - {None}
     seen: Optional[BaseException] = error
     for _ in range(MAX_CHAIN_LEN if codes else 0):  # The function may have wrapped the exception.
