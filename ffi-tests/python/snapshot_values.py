@@ -96,6 +96,19 @@ class PickledItems(PartialState):
         return *super().__reduce_ex__(protocol)[:3], iter([self.b]), None
 
 
+class CachingState:
+    def __init__(self, a, b):
+        self.a = a
+        self.b = b
+
+    def __eq__(self, other):
+        return True
+
+    @functools.cached_property
+    def cached(self):
+        return 1
+
+
 class Pair(typing.NamedTuple):
     a: object
     b: object
@@ -143,7 +156,7 @@ LEAVES = [
     *(int, dict, tuple, Frozen, Colour, Outer.Inner, function, len, lambda: 0, object(), re.compile("a")),
 ]
 RECORDS = [Frozen, FrozenSubclass, PartlyCompared, CustomEquality, Slotted, ExtraSlot, Pair, PairWithAttributes]
-RECORDS += [SlotState, PartialState, ConstructorArguments, PickledItems, SummablePair]
+RECORDS += [SlotState, PartialState, ConstructorArguments, PickledItems, CachingState, SummablePair]
 
 with contextlib.suppress(ImportError):  # The suites of other platforms and Pythons lack these packages.
     import numpy
@@ -152,7 +165,12 @@ with contextlib.suppress(ImportError):  # The suites of other platforms and Pyth
     class Model(pydantic.BaseModel, extra="allow"):
         a: typing.Any
 
-    RECORDS.append(Model)
+    class CachingModel(Model):
+        @functools.cached_property
+        def cached(self):
+            return 1
+
+    RECORDS += [Model, CachingModel]
     LEAVES += [numpy.float64(1), numpy.int64(1), numpy.array([1]), pydantic.SecretStr("a"), pydantic.SecretStr("b")]
 
 

@@ -4,6 +4,7 @@ import dataclasses
 import datetime
 import decimal
 import functools
+import gc
 import itertools
 import random
 import sys
@@ -21,6 +22,33 @@ from onceflight._values.snapshots import snapshot
 
 LONG = 3600
 CLASSES = (int, str)
+
+SCRIPT = """
+import dataclasses, enum, typing
+
+@dataclasses.dataclass
+class Filters:
+    week: int
+
+class Region(enum.Enum):
+    NORTH = 1
+    def method(self): ...
+
+class Range(typing.NamedTuple):
+    start: int
+    def method(self): ...
+
+class Query:
+    def __eq__(self, other): ...
+
+class Text(str):
+    def method(self): ...
+
+class Meta(type):
+    def method(self): ...
+
+class Report(metaclass=Meta): ...
+"""
 
 
 def numbering(**options):
@@ -254,6 +282,33 @@ class Limits(unittest.TestCase):
         indexed(load, argument)
         del argument
         self.assertIsNone(reference())
+
+    def test_cached_property_is_not_part_of_a_snapshot(self):
+        for kind in (record for record in snapshot_values.RECORDS if hasattr(record, "cached")):
+            with self.subTest(kind=kind):
+                argument = kind(a="field", b=1)
+                vars(argument)["cached"] = "large text"
+                self.assertIn("field", snapshot([argument]))
+                self.assertNotIn("large text", snapshot([argument]))
+
+    def test_earlier_run_of_a_script_is_freed(self):
+        load = numbering()
+
+        def run_script(argument):
+            """Runs the script in a new module, as Streamlit does, and returns a reference to one of its variables."""
+            script = types.ModuleType("__main__")
+            script.data = Frozen("rows")
+            with mock.patch.dict(sys.modules, __main__=script):
+                exec(SCRIPT, vars(script))
+                indexed(load, eval(argument, vars(script)))
+            return weakref.ref(script.data)
+
+        for argument in ("Filters(1)", "Region.NORTH", "Range(1)", "Query()", "Text()", "Report"):
+            with self.subTest(argument=argument):
+                data = run_script(argument)
+                run_script(argument)
+                gc.collect()
+                self.assertIsNone(data())
 
     def test_nested_parts_count_towards_the_byte_limit(self):
         table = Table(completed_ttl=LONG)
