@@ -9,7 +9,7 @@ from contextlib import closing
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from ipaddress import ip_address, ip_network
-from pathlib import Path
+from pathlib import Path, PosixPath
 from typing import Generic, TypeVar
 from unittest import mock
 from uuid import UUID
@@ -141,6 +141,9 @@ class Checks:
             self.assertEqual(repr(table.run(name, executed)), repr(value))
         self.assertEqual(table.run("model", executed), ADA)
 
+    # A key contains the module of a path's class, which Python 3.13 names differently from the Python that wrote the
+    # fixtures. ffi-tests/python/test_key_vectors.py pins the key of each version.
+    @mock.patch.object(PosixPath, "__module__", "pathlib")
     def test_default_keys_are_encoded_as_before(self) -> None:
         for number, call in enumerate(calls(self.table("keys"))):
             self.assertEqual(call(), number)
