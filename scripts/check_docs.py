@@ -12,6 +12,8 @@ A Rust example can use only onceflight and the crates that its page names, in `c
 scripts/check_transcripts.py runs the `console` blocks, and the files that they use: blocks whose first line is a
 comment with only a file name, such as `# shop.py`.
 
+Tests cite the manual as docs/PAGE.md#HEADING, and each such heading must exist.
+
 Every flag of the `onceflight` command must appear in its subcommand's reference.
 
 DIR (target/release) must contain libonceflight.a, libonceflight.so and libonceflight.rlib.
@@ -44,6 +46,7 @@ BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(f"{BLOCK.pattern}|`[^`\n]*`", BLOCK.flags)
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 PATH = re.compile(r"\b(?:src|tests|ffi-tests|docs|examples|python/onceflight)/[\w./-]+\.(?:rs|py|md|sh|sql|lua|txt)\b")
+CITATION = re.compile(r"\b(docs/[\w./-]+\.md)#([\w-]+)")
 FILE_NAME = re.compile(r"(?://|#|/\*) (\w[\w/-]*\.\w+)(?: \*/)?\n")
 # The command is either a line of a code block, or inline code, which may be wrapped.
 CARGO_ADD = re.compile(r"^cargo add .*|(?<=`)cargo\s+add\s[^`]*", re.MULTILINE)
@@ -232,6 +235,16 @@ def missing_files() -> Iterator[str]:
                 yield f"{place(source, text, found.start())}: there is no {found[0]}"
 
 
+def broken_citations() -> Iterator[str]:
+    """A test that expects a deliberate difference links to the section that documents it."""
+    for source in [ROOT / "tests/http/conformance/differences.py", *ROOT.glob("tests/contract/scenarios/*.txt")]:
+        text = source.read_text(encoding="utf-8")
+        for found in CITATION.finditer(text):
+            page = ROOT / found[1]
+            if not page.exists() or found[2] not in anchors(page):
+                yield f"{place(source, text, found.start())}: {found[0]} leads nowhere"
+
+
 def undocumented_flags() -> Iterator[str]:
     """Takes the flags from the man page, which a test of the command keeps current."""
     man_page = (ROOT / "packaging" / "onceflight.1").read_text(encoding="utf-8").replace("\\-", "-")
@@ -259,7 +272,7 @@ def main() -> int:
     lib_dir = options.lib_dir.resolve()
 
     faults = [link for page in pages for link in broken_links(page)]
-    faults += [*unpublished(PAGES[0]), *unlisted_pages(), *missing_files(), *undocumented_flags()]
+    faults += [*unpublished(PAGES[0]), *unlisted_pages(), *missing_files(), *broken_citations(), *undocumented_flags()]
     found = [example for page in pages for example in examples(page)]
     passed = 0
     with ThreadPoolExecutor(2 * (os.cpu_count() or 1)) as threads:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -33,9 +34,6 @@ CAPABILITIES = {
     "python-dedupe": {"background", "panic", "evict_by_popularity", "ttl_from", "renew"},
 }
 SERVERS = ["postgres", "mysql", "redis", "redis-cluster", "memcached"]
-
-# A comparison with the previous release also checks that the text of each mark appears in its document.
-DOCUMENTS = {"difference": "docs/keys.md", "correction": "CHANGELOG.md", "feature": "CHANGELOG.md"}
 
 # The targets mostly wait for each other's replies and for TTLs, so several run at a time.
 PARALLEL_TARGETS = 4
@@ -151,8 +149,11 @@ def check_written(arguments: argparse.Namespace, targets: list[Target], scratch:
         if unknown := scenario.needs - known:
             yield "failed", f"{scenario.name}\nno adapter has the capabilities {sorted(unknown)}"
         for mark, text in scenario.marks.items():
-            if arguments.previous and text not in " ".join((ROOT / DOCUMENTS[mark]).read_text().split()):
-                yield "failed", f"{scenario.name}\n{DOCUMENTS[mark]} does not mention this {mark}: {text}"
+            if mark == "difference":
+                if not re.fullmatch(r"docs/\S+\.md#\S+", text):
+                    yield "failed", f"{scenario.name}\na difference needs a link, such as docs/keys.md#leases"
+            elif arguments.previous and text not in " ".join((ROOT / "CHANGELOG.md").read_text().split()):
+                yield "failed", f"{scenario.name}\nCHANGELOG.md does not mention this {mark}: {text}"
         for target, outcome in zip(targets, outcomes):
             if outcome is None:
                 yield "not applicable", ""

@@ -10,7 +10,7 @@ Needs Python 3.9 or newer, and curl; nothing else.
 |-|-|
 | `targets.py` | how a kind of server is told what to do |
 | `profiles.py` | the options that each server lacks, and how it differs |
-| `differences.py` | the manual's sentence for each difference |
+| `differences.py` | the manual's section for each difference |
 | `skips.py`   | checks and records `skips.txt`, the list of all skipped cases |
 | `origin.py`  | what is executed, counted, held up, answered as a case says |
 | `client.py`  | http.client, curl, and a bare socket |

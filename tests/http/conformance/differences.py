@@ -5,37 +5,18 @@ from enum import Enum, unique
 
 @unique
 class Difference(Enum):
-    """Each value is the text of the manual that documents the difference. ``skips.py`` checks that it exists."""
+    """Each value has a summary and the section that documents it. ``scripts/check_docs.py`` checks the links."""
 
-    COMMITS_WITH_RESPONSE = (
-        "The view's rows and its response commit together, even if a `transaction.atomic` decorator is below `@once`."
-    )
-    COMPARES_GATEWAY_COOKIES = (
-        "The cookies of load balancers and anti-bot services are ignored only if the client key is a UUID or comes from"
-        " the hidden field."
-    )
-    COOKIES_IDENTIFY_CALLER = (
-        "Without `--caller-cookie`, a caller who lacks the header is identified by all cookies except those of"
-        " analytics services."
-    )
-    DELETES_SESSIONS = (
-        "In Django, an identical retry gets 409 `carried-out` after `login()`, `logout()` or `session.flush()`, and"
-        " after a guest's first form with the hidden field."
-    )
-    EVERY_WRITE_NEEDS_KEY = "The view requires a client key and runs once for it"
-    FAILURE_BLOCKS = "a failure blocks the key"
-    FAILURE_NOT_SHARED = (
-        "A duplicate that is waiting never receives a response that is not stored, and is treated like a later retry."
-    )
-    KEY_IS_OPTIONAL = (
-        "In Django and Flask, a view without the decorator also honours a client key, and runs as usual if there is"
-        " none."
-    )
-    NO_CORS = "With Rust's `handle` and in C, your server must add the CORS headers to replays and rejections itself."
-    NO_EMPTY_QUERY = "WSGI and ASGI do not distinguish an empty query from none."
-    ORIGINAL_COOKIES_ONLY = (
-        "With a UUID, the proxy replays a guest's response only to the original cookies, including those of load"
-        " balancers."
-    )
-    PYTHON_SERVER = "In Python, your server parses each request, and decides how to respond to a malformed one."
-    UNIQUE_KEYS = "If all your keys are random, set `unique_keys` to treat them like UUIDs."
+    COMMITS_WITH_RESPONSE = "The rows and the response commit together.", "docs/reference/once.md#with-django"
+    COMPARES_GATEWAY_COOKIES = "A load balancer's cookies can be compared.", "docs/reference/callers.md#without-a-user"
+    COOKIES_IDENTIFY_CALLER = "Cookies identify a caller without the header.", "docs/reference/callers.md#in-the-proxy"
+    DELETES_SESSIONS = "A retry with a deleted session gets 409.", "docs/reference/callers.md#when-the-session-changes"
+    EVERY_WRITE_NEEDS_KEY = "The view requires a key.", "docs/reference/once.md#options"
+    FAILURE_BLOCKS = "A failure blocks the key.", "docs/reference/once.md#options"
+    FAILURE_NOT_SHARED = "A follower gets only stored responses.", "docs/reference/once.md#what-each-outcome-does"
+    KEY_IS_OPTIONAL = "An undecorated view honours a key, but needs none.", "docs/reference/once.md#options"
+    NO_CORS = "The application adds the CORS headers.", "docs/http.md#cors"
+    NO_EMPTY_QUERY = "An empty query equals a missing one.", "docs/http.md#keys-and-payloads"
+    ORIGINAL_COOKIES_ONLY = "A guest's replay needs the original cookies.", "docs/reference/callers.md#in-the-proxy"
+    PYTHON_SERVER = "The web server responds to malformed requests.", "docs/http.md#rejections"
+    UNIQUE_KEYS = "Every key is treated like a UUID.", "docs/reference/callers.md#who-owns-a-key"

@@ -1,4 +1,4 @@
-"""Checks that skips.txt lists the tests that each target and store skips, and that the manual has each difference.
+"""Checks that skips.txt lists the tests that each target and store skips.
 
     python3 tests/http/conformance/skips.py [--record]
 
@@ -9,23 +9,19 @@ Each run of the suite also compares its actual skips with the list.
 from __future__ import annotations
 
 import difflib
-import re
 import sys
 import unittest
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
-from differences import Difference
 from profiles import PROFILES
 
 import stores
 
 HERE = Path(__file__).resolve().parent
 LIST = HERE / "skips.txt"
-MANUAL = HERE.parents[2] / "docs"
 HEADING = "# The tests that each target and store skips, and the option that it lacks. See skips.py."
-LINK = re.compile(r"\[([^\]]*)\]\([^)]*\)")
 
 
 def all_tests(suite: unittest.TestSuite | None = None) -> Iterator[unittest.TestCase]:
@@ -66,12 +62,6 @@ def _lines(tests: list[unittest.TestCase], lacks: Collection[str]) -> str:
     return "".join(sorted(lines))
 
 
-def undocumented() -> list[Difference]:
-    text = " ".join(page.read_text(encoding="utf-8") for page in MANUAL.rglob("*.md"))
-    prose = " ".join(LINK.sub(r"\1", text).replace("**", "").split())
-    return [difference for difference in Difference if difference.value not in prose]
-
-
 def main() -> None:
     wanted = declared()
     if sys.argv[1:] == ["--record"]:
@@ -79,7 +69,6 @@ def main() -> None:
     problems = list(difflib.unified_diff(LIST.read_text().splitlines(), wanted.splitlines(), lineterm=""))
     if problems:
         problems.append("The skipped tests have changed. If that is intended, run skips.py --record.")
-    problems += [f"The manual lacks this sentence of differences.py: {missing.value}" for missing in undocumented()]
     sys.exit("\n".join(problems) or None)
 
 
