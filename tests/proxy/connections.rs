@@ -24,11 +24,8 @@ fn listen_backlog_is_the_system_maximum() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
     let proxy = Proxy::for_backend(&backend, &[]);
     let port = proxy.url("").rsplit_once(':').unwrap().1.to_owned();
-    let Ok(listed) = Command::new("ss").args(["-Hltn", &format!("sport = :{port}")]).output()
-    else {
-        eprintln!("not tested: there is no ss (iproute2)");
-        return;
-    };
+    let listed = Command::new("ss").args(["-Hltn", &format!("sport = :{port}")]).output();
+    let listed = listed.expect("ss should be installed, from the package iproute2");
     let listed = String::from_utf8(listed.stdout).unwrap();
     let max = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
     assert!(!listed.is_empty());
