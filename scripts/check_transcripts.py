@@ -196,6 +196,8 @@ def comparable(commands: list[Command], outputs: list[str]) -> list[str]:
     lines = []
     for command, output in zip(commands, outputs):
         for line in f"{command.machine}$ {command.text}\n{output}".splitlines():
+            # Python 3.13 has adopted the newer reason phrase.
+            line = line.replace("422 Unprocessable Entity", "422 Unprocessable Content")
             line = VOLATILE.sub("<ignored>", line)
             line = RANDOM_ID.sub(lambda found: f"<id {ids.setdefault(found[0], len(ids))}>", line)
             if line.strip() and not ROUTINE_HEADER.match(line):
