@@ -11,7 +11,7 @@ import wsgi_servers
 from test_wsgi_conformance import SAFETY, SUITE
 
 
-def test_skips_are_recorded_and_differences_documented():
+def test_skips_are_recorded():
     subprocess.run([sys.executable, SUITE / "skips.py"], check=True)
 
 

@@ -24,7 +24,8 @@ fn conforms_as(target: &str, flags: &[&str]) {
     assert!(output.status.success(), "{}", output.status);
 }
 
-/// Runs the suite over a server from `scripts/servers.sh`.
+/// Runs the suite over a server from `scripts/servers.sh`. Two kinds are enough here, because
+/// `tests/http` runs the suite on every store.
 fn conforms_over(variable: &str) {
     let store = env::var(variable)
         .unwrap_or_else(|_| panic!("no {variable}: run this under `scripts/servers.sh run`"));
@@ -63,23 +64,8 @@ fn with_keys_in_postgres() {
 }
 
 #[test]
-fn with_keys_in_mysql() {
-    conforms_over("ONCEFLIGHT_TEST_MYSQL");
-}
-
-#[test]
 fn with_keys_in_redis() {
     conforms_over("ONCEFLIGHT_TEST_REDIS");
-}
-
-#[test]
-fn with_keys_in_a_redis_cluster() {
-    conforms_over("ONCEFLIGHT_TEST_REDIS_CLUSTER");
-}
-
-#[test]
-fn with_keys_in_memcached() {
-    conforms_over("ONCEFLIGHT_TEST_MEMCACHED");
 }
 
 #[test]
