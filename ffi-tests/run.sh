@@ -52,12 +52,12 @@ case $mode in
         c_builds+=" c99:static c11:shared c11:static" cpp_builds+=" c++17:static c++20:shared c++20:static"
         c_standards+=" c11 c17 c++17 c++20" cpp_standards+=" c++17"
     else
-        flags+=" -O0" linkage=shared
+        flags+=" -O0 -g0" linkage=shared
     fi
-    ! command -v ld.gold >/dev/null || static+=" -fuse-ld=gold -Wl,--strip-debug" # gold links three times as fast.
+    ! command -v ld.lld >/dev/null || static+=" -fuse-ld=lld -Wl,--strip-debug" # lld links five times as fast.
     ;;
 core)
-    flags+=" -O0 -DCORE_BUILD"
+    flags+=" -O0 -g0 -DCORE_BUILD"
     c_builds="c99:shared c11:static" cpp_builds=c++17:shared linkage=shared
     c_tests="core_build ${c_tests/ http_limits}" durable_tests=
     ;;
@@ -133,7 +133,14 @@ windows)
     flags+=" -DWITHOUT_FORK"
     ;;
 esac
-[[ $mode != @(arm64|musl|windows) ]] || skip "Asio is installed only for the host's compiler" asio
+has_asio=
+if [[ $mode == @(arm64|musl|windows) ]]; then
+    skip "Asio is installed only for the host's compiler" asio
+elif $cxx -E -x c++ - <<<'#include <asio/bind_cancellation_slot.hpp>' >/dev/null 2>&1; then
+    has_asio=yes
+else
+    skip "Asio is missing or too old" asio
+fi
 
 # built COMMAND... runs a build command, which counts as a test only if it fails.
 built() {
@@ -195,7 +202,8 @@ durable_programs() {
 
 examples() {
     local as client
-    if [[ $mode == @(|all|core) ]]; then # Asio is slow to compile, and the sanitizers already run cpp/asio.cpp.
+    # Asio is slow to compile, and the sanitizers already run cpp/asio.cpp.
+    if [[ $has_asio && $mode == @(|all|core) ]]; then
         build c++20:$linkage "$root/examples/cpp/asio_server.cpp" && check asio_server $limit "$program"
     fi
     build c11:$linkage "$here/c/server_test.c" || return
@@ -253,12 +261,13 @@ exits_with() { "${@:2}"; (($? == $1)); }
 # dlclose unloads these plugins immediately unless the library has pinned them. The program exports its symbols, so
 # the loader may use its copy of a template in the plugins too.
 cpp_plugins() {
-    local visibility
+    local host visibility
+    flags="$flags -rdynamic" build c++17:shared "$here/cpp/plugin.cpp" || return
+    host=$program
     for visibility in hidden default; do
         flags="$flags -DPLUGIN -fPIC -fvisibility=$visibility -fno-gnu-unique" compile c++17 "$here/cpp/plugin.cpp" &&
             built $cxx -shared "$program.o" $shared -o "$work/prices.so" &&
-            flags="$flags -rdynamic" build c++17:shared "$here/cpp/plugin.cpp" &&
-            check "C++ objects, $visibility" "$program" "$work/prices.so"
+            check "C++ objects, $visibility" "$host" "$work/prices.so"
     done
 }
 
@@ -297,5 +306,7 @@ fi
 [[ $mode != @(|all|musl|windows) ]] || static_plugin
 [[ $mode != @(|all|windows) ]] || common_names
 [[ $mode != windows ]] || static_objects_in_a_dll
-((skipped == 0)) || echo "$skipped skipped"
+((skipped == 0)) || echo "skipped tests: 0 passed, $skipped skipped" # suite.py counts only lines with "passed".
+# This line has another form, so that suite.py doesn't count the tests twice.
+echo "Passed: $total_passed. Failed: $total_failed. Skipped: $skipped."
 report

@@ -16,7 +16,7 @@ Tests cite the manual as docs/PAGE.md#HEADING, and each such heading must exist.
 
 Every flag of the `onceflight` command must appear in its subcommand's reference.
 
-DIR (target/release) must contain libonceflight.a, libonceflight.so and libonceflight.rlib.
+DIR (target/release) must contain libonceflight.so and libonceflight.rlib.
 """
 
 from __future__ import annotations
@@ -137,8 +137,10 @@ def commands(example: Example, source: Path, lib_dir: Path) -> list[list[str]]:
     language = example.language
     program = str(source.with_suffix(""))
     if language in COMPILERS:
-        libraries = (ROOT / "packaging" / "static-libs").read_text(encoding="utf-8").split()
-        inputs = [f"-I{ROOT}/include", str(source), f"{lib_dir}/libonceflight.a", *libraries]
+        # Linking the static library would take several seconds for each example. The loader looks for the soname.
+        library = source.with_name("libonceflight.so.0")
+        library.symlink_to(lib_dir / "libonceflight.so")
+        inputs = [f"-I{ROOT}/include", str(source), str(library), f"-Wl,-rpath,{library.parent}", "-pthread"]
         return [[*COMPILERS[language], *inputs, "-o", program], [program]]
     if language == "rust":
         crate = ["--extern", f"onceflight={lib_dir}/libonceflight.rlib", "-L", f"dependency={lib_dir}/deps"]
