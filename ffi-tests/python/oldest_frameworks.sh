@@ -18,7 +18,8 @@ others=(
     python-multipart trio uvicorn 'psycopg[binary]'
 )
 python3 -m venv "$environment"
-"$environment/bin/pip" install -q --disable-pip-version-check --no-compile "${frameworks[@]}" "${others[@]}"
+"$environment/bin/pip" install -q --disable-pip-version-check --no-compile \
+    --constraint ffi-tests/python/constraints-oldest.txt "${frameworks[@]}" "${others[@]}"
 
 # The applications in these tests use features of newer frameworks.
 needs_newer=(
