@@ -20,11 +20,12 @@ PYTHONPATH=python "$python" -c 'import onceflight, sys; sys.exit("the GIL is ena
 venv=$(mktemp -d)
 trap 'rm -rf "$venv"' EXIT
 "$python" -m venv "$venv"
-"$venv/bin/pip" install -q --disable-pip-version-check pytest aiosqlite django fastapi flask httpx httpx2 'sqlalchemy[asyncio]'
+"$venv/bin/pip" install -q --disable-pip-version-check --constraint ffi-tests/python/constraints.txt \
+    pytest aiosqlite django fastapi flask httpx httpx2 'sqlalchemy[asyncio]'
 
-(($#)) || set -- aio annotations cache copies dedupe default_key durations event_log fast_path foreground_generators \
-    generators locks nothing_happened process refresh refresh_arguments run run_many sessions settling sqlite_wal stale \
-    store store_aio table typed_json unshareable_results waits
+(($#)) || set -- aio annotations cache copies dedupe default_key durations event_log fast_arguments fast_path \
+    foreground_generators generators locks nothing_happened process refresh refresh_arguments run run_many sessions \
+    settling snapshots sqlite_wal stale store store_aio table typed_json unshareable_results waits
 status=0
 for name in "$@"; do
     "$venv/bin/pytest" -q "ffi-tests/python/test_$name.py" || status=1
