@@ -8,11 +8,15 @@
 # make wheel     the Python wheel, in python/dist
 # make package   a Debian package of the program, the libraries and the headers, in target/release
 # make dist      what a release has, in target/dist: archives, Debian packages, wheels, checksums; TARGETS names Rust's targets
+# make test-c    the in-memory table and sessions from C and C++; needs no server and no root
+# make test-py   the table from Python; needs no server and no root; takes PYTHON
 # make test      every test that a change must pass; installs what is missing, and runs private servers
 # make sanitize  ThreadSanitizer, AddressSanitizer, and the bounds of instructions and allocations
 # make verify    the same, and the mutation tests whose source or test differs from BASE (HEAD~1)
 # make platforms the tests for Windows (under Wine), musl and ARM64 (under QEMU), and a build for macOS; installs its toolchains
-# make nightly   everything else but a soak: about three hours
+# make nightly   the slow tests, with pinned dependencies
+# make nightly-packaging  the files of a release, the benchmark's ratios, and `make test` on a fresh Debian 13
+# make nightly-newest     the tests that use the newest releases of other projects
 # make soak      all mutation tests, and the long random runs; scripts/suites.py says how much of each
 # make clean     everything that was built
 
@@ -20,12 +24,14 @@ PREFIX ?= /usr/local
 LIBDIR ?= lib
 DESTDIR ?=
 CARGO ?= cargo
+PYTHON ?= python3
 # Only the command line sets FEATURES, because Portage exports an unrelated variable of that name.
 FEATURES = full
 TARGET = $(or $(CARGO_TARGET_DIR),target)
 BUILT = $(TARGET)$(addprefix /,$(CARGO_BUILD_TARGET))/release
 SHARED = libonceflight.$(if $(filter Darwin,$(shell uname -s)),dylib,so)
 C_PACKAGE = --package onceflight-c --no-default-features --features '$(FEATURES)'
+SUITES = test sanitize verify platforms nightly nightly-packaging nightly-newest soak
 export BASE ?= HEAD~1
 
 help:
@@ -67,7 +73,16 @@ package: lib
 dist:
 	CARGO='$(CARGO)' packaging/dist.sh $(TARGETS)
 
-test sanitize verify platforms nightly soak:
+# The core library has its own directory, so that it doesn't replace the full one that the other tests load.
+test-c:
+	$(CARGO) build --locked --package onceflight-c --no-default-features --target-dir '$(TARGET)/core'
+	ffi-tests/run.sh '$(TARGET)/core/debug' core
+
+test-py:
+	$(CARGO) build --locked --package onceflight-c
+	ffi-tests/python/quick.sh '$(TARGET)/debug' '$(PYTHON)'
+
+$(SUITES):
 	scripts/setup.sh $@
 	scripts/servers.sh run scripts/suite.py $@
 
@@ -75,4 +90,4 @@ clean:
 	$(CARGO) clean
 	rm -rf python/dist
 
-.PHONY: help lib install notices header docs bench wheel package dist test sanitize verify platforms nightly soak clean
+.PHONY: help lib install notices header docs bench wheel package dist test-c test-py $(SUITES) clean

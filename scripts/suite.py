@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
 """Runs a suite of suites.py, or some of its steps: suite.py SUITE [STEP...].
 
-The lanes of a stage run concurrently, and the steps of a lane run in order. A failed step doesn't stop later steps.
-Each step's output is written to target/logs/SUITE, and is printed if the step fails. The final report has the duration
-of each step, the slowest tests, and the total as "N passed, N failed, N skipped". A scenario of the contract that does
-not apply to a language or a store is not a skipped test, and has its own column.
+The lanes of a stage run concurrently, and the steps of a lane run in order. After a failed step, only the steps that
+depend on it are skipped. Each step's output is written to target/logs/SUITE, and is printed if the step fails. The
+final report has the duration of each step, the slowest tests, and the total as "N passed, N failed, N skipped". A
+scenario of the contract that does not apply to a language or a store is not a skipped test, and has its own column.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from suites import ROOT, SUITES, TARGET, WITH_NEWEST_PACKAGES, Lane, Step
+from suites import ROOT, SUITES, TARGET, Lane, Step
 
 SLOWEST = 10
 LINES_SHOWN = 400  # The maximum number of output lines that are printed for a failed step.
@@ -35,6 +35,8 @@ SKIPPED_COUNT = re.compile(r"(\d+) (?:skipped|ignored)")
 NOT_APPLICABLE_COUNT = re.compile(r"(\d+) not applicable")
 # A line that names a failure.
 FAILURE = re.compile(r"^.*\b(?:FAIL|FAILED|SUBFAILED|ERROR|TIMEOUT|SIG[A-Z]+|SUMMARY)\b.*$", re.MULTILINE)
+# An error of a compiler, Cargo or pip.
+BUILD_ERROR = re.compile(r"^.*\berror(?:\[\w+\])?: .*$", re.MULTILINE)
 # A test's duration and name, as cargo-nextest or pytest prints them.
 TEST_TIME = re.compile(r"^(?:(?:\w+: )? +[A-Z]+ \[ *)?([\d.]+)s(?:\]| call) +(?:\([ \d/]+\) +)?(\S.*)$", re.MULTILINE)
 
@@ -89,8 +91,12 @@ def run(step: Step, log: Path) -> Result:
 
 def run_lane(lane: Lane, logs: Path, results: list[Result]) -> None:
     for step in lane:
-        log_line(f"{step.name} ...")
-        result = run(step, logs / f"{step.name}.log")
+        causes = [earlier.step for earlier in results if earlier.failed and earlier.step in step.prerequisites]
+        if causes:
+            result = Result(step.name, "", skipped=1, skip_reason=f"skipped because {' and '.join(causes)} failed")
+        else:
+            log_line(f"{step.name} ...")
+            result = run(step, logs / f"{step.name}.log")
         results.append(result)
         if result.failed:
             log_line("\n".join([f"output of {step.name}:", *result.output.splitlines()[-LINES_SHOWN:]]))
@@ -101,6 +107,14 @@ def run_lane(lane: Lane, logs: Path, results: list[Result]) -> None:
 def log_line(text: str) -> None:
     sys.stdout.write(f"== {text}\n")  # A single write keeps the lines of different threads apart.
     sys.stdout.flush()
+
+
+def failure_lines(output: str) -> list[str]:
+    """Returns the lines that best explain why a step has failed."""
+    errors = [] if COUNT.search(output) else BUILD_ERROR.findall(output)
+    lines = errors + FAILURE.findall(output) or output.splitlines()[-FAILURES_SHOWN:]
+    distinct = dict.fromkeys(line.strip() for line in lines)
+    return list(distinct)[:FAILURES_SHOWN]
 
 
 def report(results: list[Result]) -> bool:
@@ -117,8 +131,7 @@ def report(results: list[Result]) -> bool:
     for result in results:
         if result.failed:
             print(f"\n{result.step} failed")
-            lines = dict.fromkeys(line.strip() for line in FAILURE.findall(result.output))  # This removes duplicates.
-            print("\n".join(list(lines)[:FAILURES_SHOWN]))
+            print("\n".join(failure_lines(result.output)))
     passed, failed = sum(result.passed for result in results), sum(result.failed for result in results)
     skipped = sum(result.skipped for result in results)
     if not_applicable := sum(result.not_applicable for result in results):
@@ -132,8 +145,8 @@ def main() -> None:
     known = [step.name for stage in SUITES.get(suite, []) for lane in stage for step in lane]
     if not known or not set(names) <= set(known):
         sys.exit(f"usage: suite.py {'|'.join(SUITES)} [STEP...]\n{suite} has the steps {' '.join(known)}")
-    if suite in WITH_NEWEST_PACKAGES:
-        os.environ["ONCEFLIGHT_NEWEST_PACKAGES"] = "1"  # This keeps a step from restoring the pinned versions.
+    # Without cached bytecode, each of several hundred Python processes would compile pytest or a framework again.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     logs = TARGET / "logs" / suite
     logs.mkdir(parents=True, exist_ok=True)
     results: list[Result] = []

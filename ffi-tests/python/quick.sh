@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Runs the tests of `make test-py`, which need only pytest: quick.sh LIBRARY_DIRECTORY PYTHON
+set -euo pipefail
+python=${2:?usage: quick.sh LIBRARY_DIRECTORY PYTHON}
+ONCEFLIGHT_LIBRARY=$(realpath "$1")/libonceflight.so
+export ONCEFLIGHT_LIBRARY
+venv=$(mktemp -d)
+trap 'rm -rf "$venv"' EXIT
+"$python" -m venv "$venv"
+cd "$(dirname "$0")"
+
+packages=(--constraint constraints.txt pytest)
+# The versions in constraints.txt need Python 3.11.
+"$venv/bin/python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || packages=(pytest==8.4.2 pluggy==1.6.0)
+"$venv/bin/pip" install -q --disable-pip-version-check --no-compile "${packages[@]}"
+
+# The other steps of a suite share its database servers.
+unset "${!ONCEFLIGHT_TEST_@}"
+"$venv/bin/pytest" -q --tb=short test_{table,run,dedupe,cache,aio,fast_path,fast_arguments,snapshots,refresh,key_vectors}.py
