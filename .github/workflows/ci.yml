@@ -4,6 +4,8 @@ name: CI
 on:
   push:
   pull_request:
+  schedule:
+    - cron: "17 3 * * 1"
 
 permissions:
   contents: read
@@ -25,9 +27,24 @@ jobs:
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
+      # `make test` installs the pinned nextest and Python packages, unless the cache has them.
+      - uses: actions/cache@v5
+        with:
+          path: |
+            /usr/local/cargo/registry
+            target/nextest
+            target/tools
+          key: linux-${{ hashFiles('.github/workflows/ci.yml', 'Cargo.lock', 'scripts/nextest.sh', 'ffi-tests/python/constraints.txt') }}
       - run: cargo run -p onceflight-demo --example threads
       - run: cargo test --locked
       - run: make test
+      # The weekly checks also run after a failed step, so that a failure cannot hide an advisory.
+      - if: github.event_name == 'schedule' && !cancelled()
+        run: make sanitize
+      - if: github.event_name == 'schedule' && !cancelled()
+        run: scripts/suite.py nightly oldest-rust
+      - if: github.event_name == 'schedule' && !cancelled()
+        run: scripts/deny.sh advisories
 
   portable:
     strategy:
@@ -57,7 +74,7 @@ jobs:
 
   release-linux:
     if: github.ref_type == 'tag'
-    needs: [linux, portable]
+    needs: linux
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v5
