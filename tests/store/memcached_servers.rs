@@ -349,7 +349,7 @@ fn full_server_rejects_new_keys_but_serves_existing_ones() {
     assert_eq!(store.complete(&done, led.held, b"done", LONG), Settled::Done);
     let led = store.lead(&held, &claim());
     let refused = (2..).find_map(|new| store.0.claim(&large(new), &claim(), soon()).err());
-    let refused = refused.expect("two megabytes have an end");
+    let refused = refused.expect("the full server should reject a claim");
     assert!(refused.to_string().contains("out of memory"), "{refused}");
     assert_eq!(refused.kind(), ErrorKind::Store);
 
@@ -416,8 +416,9 @@ fn cluster_endpoint_is_rejected() {
         }
         _ => "END\r\n",
     });
-    let error =
-        store::open(&format!("memcached://{address}")).expect_err("any of them").to_string();
+    let error = store::open(&format!("memcached://{address}"))
+        .expect_err("a cluster endpoint should be rejected")
+        .to_string();
     assert!(error.contains("memcached://one.shop:11211,two.shop:11211"), "{error}");
     assert!(error.contains("?several-addresses=allow"), "{error}");
     // A tunnel always leads to the same node.
