@@ -46,8 +46,9 @@ fn certificate_is_verified_according_to_mode() {
 
 #[test]
 fn server_without_tls_is_rejected_only_if_required() {
-    let url =
-        std::env::var("ONCEFLIGHT_TEST_MYSQL").expect("run this under `scripts/servers.sh run`");
+    // Since version 11.4, MariaDB generates a certificate if it is given none.
+    let server = Servers::start("mysql", &[("MARIADB_OPTIONS", "--skip-ssl".as_ref())]);
+    let url = &server.url;
     assert_rejected(&format!("{url}?sslmode=require"), "has no TLS");
     MysqlStore::open(&format!("{url}?sslmode=prefer")).expect("a store");
 }
