@@ -31,6 +31,8 @@ mod connection_limits;
 mod deadlines;
 #[cfg_attr(not(feature = "stores"), allow(dead_code))]
 mod delayed_requests;
+#[cfg(feature = "stores")]
+mod distant_servers;
 #[path = "../idempotency/flaky.rs"]
 #[allow(dead_code, reason = "shared")]
 mod flaky;

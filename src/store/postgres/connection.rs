@@ -19,7 +19,7 @@ use super::statements::{StatementTexts, types};
 use super::values::{Params, in_order, typed};
 use crate::error::Error;
 use crate::store::PostgresStatement;
-use crate::store::hosts::{first_success, with_deadlines};
+use crate::store::hosts::{ConnectDeadlines, first_success, with_deadlines};
 use crate::store::pool::{ConnectionFailure, Poolable};
 use crate::store::sql::SqlParams;
 use crate::store::sql::retry::{NO_WAIT_LOCK_TIMEOUT, RetryPolicy, SqlFault, send_until};
@@ -83,9 +83,10 @@ impl Poolable for Connection {
 impl Connection {
     /// Connects to the first host in the URL that accepts the connection.
     pub(super) fn open(server: &Arc<PostgresServer>, deadline: Instant) -> Result<Self, Error> {
-        first_success(&connect_order(&server.config, &server.targets), deadline, |host, until| {
-            let opened = Self::connect_host(server, host, until);
-            if opened.is_err() && Instant::now() >= until {
+        let hosts = connect_order(&server.config, &server.targets);
+        first_success(&hosts, deadline, |host, deadlines| {
+            let opened = Self::connect_host(server, host, deadlines);
+            if opened.is_err() && Instant::now() >= deadlines.dial {
                 host.mark_timed_out();
             }
             opened
@@ -96,14 +97,14 @@ impl Connection {
     fn connect_host(
         server: &Arc<PostgresServer>,
         host: &PostgresHost,
-        deadline: Instant,
+        deadlines: ConnectDeadlines,
     ) -> Result<Self, Error> {
-        let addresses = host.addresses(&server.config, deadline);
+        let addresses = host.addresses(&server.config, deadlines.dial);
         let addresses = addresses
             .map_err(|error| SqlFault::connection_lost(&server.name, &error).with_source(error))?;
         let mut failed = None;
-        for (address, until) in with_deadlines(&addresses, deadline) {
-            match Self::connect_address(server, host, address, until).map_err(Error::from) {
+        for (address, deadlines) in with_deadlines(&addresses, deadlines) {
+            match Self::connect_address(server, host, address, deadlines).map_err(Error::from) {
                 Ok(connection) => return Ok(connection),
                 // Keep an earlier error from the server itself, which is more informative.
                 Err(_)
@@ -120,18 +121,18 @@ impl Connection {
         server: &Arc<PostgresServer>,
         host: &PostgresHost,
         address: &PostgresAddress,
-        deadline: Instant,
+        deadlines: ConnectDeadlines,
     ) -> Result<Self, ConnectionFailure> {
-        let (client, driver) = ConnectionDriver::open(server, host, address, deadline)?;
+        let (client, driver) = ConnectionDriver::open(server, host, address, deadlines)?;
         let server = Arc::clone(server);
         let clock = (Instant::now(), SystemTime::now());
         let mut connection =
             Self { server, client, prepared: None, driver, clock, spare_capacity: None };
-        let has_session = connection.probe_session(deadline)?;
+        let has_session = connection.probe_session(deadlines.login)?;
         connection.server.pooled.store(!has_session, Ordering::Relaxed);
         if has_session {
             connection.prepared = Some([const { None }; PostgresStatement::COUNT]);
-            connection.set_up(deadline)?;
+            connection.set_up(deadlines.login)?;
         }
         Ok(connection)
     }
