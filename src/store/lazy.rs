@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::{
-    Claim, Claimed, Completion, Held, News, Record, RecordId, RecordKey, Release, Response,
-    Settled, Store, Token, Undecided, url,
+    Claim, Claimed, Completion, ConnectionHold, Held, News, Record, RecordId, RecordKey, Release,
+    Response, Settled, Store, Token, Undecided, url,
 };
 use crate::error::Error;
 
@@ -64,6 +64,10 @@ impl Store for LazyStore {
         fn evict(key: &RecordKey) -> bool;
         fn purge(max: usize) -> usize;
         fn listen() -> Box<dyn News>;
+    }
+
+    fn hold_connection(&self, key: &RecordKey) -> Option<ConnectionHold> {
+        self.opened.get()?.hold_connection(key)
     }
 
     fn server_of(&self, key: &RecordKey) -> u64 {

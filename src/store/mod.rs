@@ -62,6 +62,7 @@ mod claim;
 mod dialects;
 mod grace;
 pub(crate) mod health;
+mod hold;
 #[cfg(feature = "servers")]
 mod hosts;
 mod lazy;
@@ -97,6 +98,7 @@ mod url;
 pub use crate::response::Response;
 pub use capabilities::Capabilities;
 pub use claim::{Claim, Claimed, Grant};
+pub use hold::ConnectionHold;
 pub(crate) use lazy::open as open_lazy;
 pub use listener::{Heard, News};
 pub use many::Completion;

@@ -1,7 +1,7 @@
 """Runs the mutation tests. Each removes one guarantee from the library, and requires a named test to fail.
 
     python3 tests/mutations                         all mutations
-    python3 tests/mutations store                   one suite: models, units, session, layers, http, python or store
+    python3 tests/mutations store                   one suite, named after its script in this directory
     python3 tests/mutations lease-ignored-sqlite    one mutation
     BASE=HEAD~1 python3 tests/mutations             those whose patched file, test file or own text differs from HEAD~1
 
@@ -62,7 +62,8 @@ def main(arguments: set[str]) -> int:
         sys.exit(f"no such suite or mutation: {' '.join(unknown)}")
     selected = select(ROOT, os.environ.get("BASE", ""))
     selected = [mutation for mutation in selected if not arguments or arguments & {mutation.suite, mutation.name}]
-    if any(mutation.suite == "store" for mutation in selected) and "ONCEFLIGHT_TEST_SERVERS" not in os.environ:
+    needs_servers = any(mutation.suite in {"store", "connections"} for mutation in selected)
+    if needs_servers and "ONCEFLIGHT_TEST_SERVERS" not in os.environ:
         servers = str(ROOT / "scripts/servers.sh")
         os.execv(servers, [servers, "run", sys.executable, *sys.argv])
 

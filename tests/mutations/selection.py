@@ -28,6 +28,7 @@ SUITES = {
     "units": Suite("test --no-run --all-features --lib --package"),
     "session": Suite(),
     "layers": Suite(),
+    "connections": Suite(),
     "http": Suite("build --all-features --example", r"^FAILED \("),
     "python": Suite("build --all-features --package", r"^\d+ failed"),
     # A mutated statement may no longer run at all, and then a call that should succeed returns a Store error.

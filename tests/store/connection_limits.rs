@@ -2,9 +2,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use onceflight::idempotency::{Begin, Builder};
-use onceflight::store::{self, Response};
+use onceflight::store::{self, RecordKey, Response};
 use onceflight::{IdempotencyTable, Role};
 use test_support::proxy::Proxy;
 
@@ -72,42 +73,49 @@ fn assert_all_served(url: &str) {
 #[cfg(feature = "postgres")]
 #[test]
 fn postgres_role_with_few_connections_serves_all() {
-    assert_all_served_as_role(5);
+    assert_all_served(&limited_postgres_role(5));
 }
 
 #[cfg(feature = "postgres")]
 #[test]
 fn postgres_role_with_one_connection_serves_all() {
-    assert_all_served_as_role(1);
+    assert_all_served(&limited_postgres_role(1));
 }
 
+/// Creates a role that may have `max` connections, and returns its URL.
 #[cfg(feature = "postgres")]
-fn assert_all_served_as_role(max: u32) {
+pub fn limited_postgres_role(max: u32) -> String {
     let (url, role) = (World::new(&POSTGRES).url, unique().replace('-', "_"));
     let mut admin = ::postgres::Client::connect(&url, ::postgres::NoTls).expect("the server");
     let made = format!(
         "CREATE ROLE {role} LOGIN CONNECTION LIMIT {max}; CREATE SCHEMA AUTHORIZATION {role}"
     );
     admin.batch_execute(&made).expect("a role");
-    assert_all_served(&format!("postgres://{role}@{}", url.split_once('@').expect("a user").1));
+    format!("postgres://{role}@{}", url.split_once('@').expect("a user").1)
 }
 
 #[cfg(feature = "mysql")]
 #[test]
 fn mysql_user_with_few_connections_serves_all() {
+    for max in [1, 5] {
+        assert_all_served(&limited_mysql_user(max));
+    }
+}
+
+/// Creates a user that may have `max` connections, and returns its URL.
+#[cfg(feature = "mysql")]
+pub fn limited_mysql_user(max: u32) -> String {
     use ::mysql::prelude::Queryable;
 
     let url = World::new(&MYSQL).url;
     let mut admin = ::mysql::Conn::new(&*url).expect("the server");
     let server = url.split(['@', '/']).nth(3).expect("a server");
-    for max in [1, 5] {
-        let user = format!("few{max}_{}", std::process::id());
-        let made = format!(
-            "CREATE DATABASE {user}; CREATE USER {user}@'%' WITH MAX_USER_CONNECTIONS {max}; GRANT ALL ON {user}.* TO {user}@'%'"
-        );
-        admin.query_drop(made).expect("a user");
-        assert_all_served(&format!("mysql://{user}@{server}/{user}"));
-    }
+    let user = format!("few{max}_{}", std::process::id());
+    let made = format!(
+        "CREATE DATABASE {user}; CREATE USER {user}@'%' WITH MAX_USER_CONNECTIONS {max}; GRANT ALL ON {user}.* TO {user}@'%'"
+    );
+    admin.query_drop(made).expect("a user");
+    format!("mysql://{user}@{server}/{user}")
 }
 
 #[cfg(feature = "mysql")]
@@ -127,6 +135,22 @@ fn redis_with_few_connections_serves_all() {
     }
 }
 
+/// Without a backoff, the store tries about 75 times. A slow machine only lowers the count.
+#[cfg(feature = "redis")]
+#[test]
+fn retries_at_a_full_server_back_off() {
+    let server = crate::redis_servers::Server::start(&["--maxclients", "5"]);
+    let store = server.store().0;
+    let mut operator = server.operator();
+    ::redis::cmd("CONFIG").arg(&["SET", "maxclients", "1"]).exec(&mut operator).unwrap();
+    ::redis::cmd("CLIENT").arg(&["KILL", "TYPE", "normal"]).exec(&mut operator).unwrap();
+    let key = RecordKey::new("scope", "key").unwrap();
+    failed(store.read(&key, Instant::now() + Duration::from_secs(3)));
+    let info: ::redis::InfoDict = ::redis::cmd("INFO").query(&mut operator).unwrap();
+    let logins: u32 = info.get("rejected_connections").unwrap();
+    assert!((1..=56).contains(&logins), "the server has refused {logins} logins");
+}
+
 #[cfg(feature = "memcached")]
 #[test]
 fn memcached_with_few_connections_serves_all() {
@@ -143,9 +167,9 @@ fn tables_of_one_url_share_their_connections(world: &World) {
     concurrently(tenants.len(), |tenant| follow(&leader, &tenants[tenant]));
     // Allow two connections for the leader, two for the tenants, and their listener. Unshared idle
     // ones would stay open for a minute.
-    let few = std::time::Instant::now() + MAX_WAIT / 4;
+    let few = Instant::now() + MAX_WAIT / 4;
     while proxies.iter().any(|proxy| proxy.connections() > 5) {
-        assert!(std::time::Instant::now() < few, "each table has its own");
+        assert!(Instant::now() < few, "each table has its own");
         thread::sleep(SHORT / 10);
     }
     // The first tenant has started the listener.

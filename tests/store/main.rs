@@ -38,6 +38,8 @@ mod distant_servers;
 mod flaky;
 #[cfg_attr(not(feature = "stores"), allow(dead_code))]
 mod harness;
+#[cfg(feature = "stores")]
+mod leader_connection;
 #[cfg(feature = "sqlite")]
 mod processes;
 #[cfg(feature = "stores")]

@@ -1,0 +1,27 @@
+# shellcheck shell=bash
+# Mutation tests for the connection that a leader keeps. Each mutation must make the named test fail.
+
+# mutate NAME TEST FILE PERL [FILE PERL]...: TEST must fail after each PERL substitution is applied to its FILE.
+mutate() { mutation "$1" store "leader_connection::$2" "${@:3}"; }
+
+# The table.
+mutate lead-holds-no-connection refresh_keeps_a_connection src/idempotency/claim/attempt/query.rs \
+    's/lead\.connection = .*;//'
+mutate claim-holds-no-connection wrapper_keeps_the_connection_of_a_slow_claim src/idempotency/claim/attempt/query.rs \
+    's/let _connection = .*;//'
+
+# The pool.
+mutate timer-closes-the-held-connection batch_keeps_a_connection src/store/pool.rs \
+    's/if (state\.retention\.try_remove\(&idle\.connection\))/if $1 || true/'
+mutate renewal-closes-the-held-connection leader_completes_although_the_server_refuses_connections src/store/pool.rs \
+    's/&& (self\.pool\.state\.lock\(\)\.retention\.try_remove\(connection\))/&& ($1 || true)/'
+
+# The stores.
+for store in postgres mysql redis; do
+    mutate hold-ignored-$store leader_keeps_a_connection_to_$store src/store/$store/mod.rs \
+        's/self\.\w+\.hold\(.*\)/None/'
+done
+mutate hold-covers-one-server leader_keeps_a_connection_to_each_memcached src/store/memcached/servers.rs \
+    's/let holds = .*;//; s/\.with_holds\(&holds\)//'
+mutate hold-not-forwarded store_that_opens_late_keeps_a_connection src/store/lazy.rs \
+    's/self\.opened\.get\(\)\?\.hold_connection\(key\)/None/'
