@@ -324,3 +324,62 @@ void invalidation(const Table &table)
     FALLIBLE(table.forget_if("key", 7), void);
     RETURNS(Options().evict_by_popularity().evict_by_popularity(false), Options &);
 }
+
+// The rest covers ccb6520. asio.cpp covers its onceflight-asio.hpp.
+
+void typed_outcome(const Outcome &outcome)
+{
+    FALLIBLE(outcome.result<int>(), std::shared_ptr<const int>);
+    const Fallible<std::shared_ptr<const int>> numbers[] = {outcome.result<int>(), outcome.result<const int>()};
+    const Fallible<std::shared_ptr<const std::string>> text = outcome.result<std::string>();
+}
+
+#if ONCEFLIGHT_EXCEPTIONS
+#include "onceflight-async.hpp"
+
+static_assert(std::is_default_constructible_v<Dispatcher> && std::is_nothrow_destructible_v<Dispatcher>);
+static_assert(is_copyable<Promise<int>> && is_movable<Promise<int>> && std::is_nothrow_copy_constructible_v<Promise<int>>);
+static_assert(is_copyable<Wait> && is_movable<Wait> && std::is_nothrow_default_constructible_v<Wait>);
+
+template <typename T, typename Received>
+constexpr bool delivers = std::is_same_v<typename Promise<T>::result_type, Received>;
+
+static_assert(delivers<void, Answer> && delivers<std::string, Answer> && delivers<Bytes, Answer> && delivers<Body, Answer>);
+static_assert(delivers<int, Result<int>> && delivers<Cached<std::string>, Result<std::string>>);
+static_assert(delivers<Expected<int>, Result<int>> && delivers<Expected<void>, Answer>);
+
+void promises(const Promise<int> &number, const Promise<void> &nothing, const Promise<Body> &body, const Error &error,
+              const Promise<Expected<int>> &fallible, const Promise<Expected<void>> &fallible_nothing,
+              const Promise<Cached<int>> &cached, const Promise<std::unique_ptr<int>> &move_only)
+{
+    RETURNS(number.set_value(7), void);
+    RETURNS(nothing.set_value(), void);
+    RETURNS(number.set_exception(nullptr), void);
+    static_assert(noexcept(number.set_value(7)) && noexcept(nothing.set_value()) && noexcept(number.set_exception(nullptr)));
+    number.set_exception(std::make_exception_ptr(error));
+    nothing.set_value();
+    body.set_value({200, "text"});
+    fallible.set_value(7);
+    fallible.set_value(error);
+    fallible_nothing.set_value({});
+    cached.set_value(Cached(7).ttl(1s));
+    move_only.set_value(std::make_unique<int>(7));
+}
+
+void callbacks(const Dispatcher &dispatcher, const Table &table, const Request &request, const Wait &wait)
+{
+    const auto work = [](Promise<int> promise) { promise.set_value(7); };
+    const auto on_result = [](Result<int>) {};
+    const auto on_error = [](std::exception_ptr) {};
+    RETURNS(dispatcher.run<int>(table, "key", work, on_result, on_error, __FILE__), Wait);
+    static_assert(noexcept(dispatcher.run<int>(table, request, work, on_result, on_error, __FILE__)));
+    dispatcher.run<int>(table, request, work, on_result, on_error);
+
+    const auto move_only = [] { return [owned = std::make_unique<int>()](auto &&) mutable {}; };
+    dispatcher.run<std::string>(table, std::string("key"), move_only(), move_only(), move_only());
+
+    RETURNS(wait.cancel(), bool);
+    static_assert(noexcept(wait.cancel()));
+    wait.cancel();
+}
+#endif
