@@ -327,6 +327,9 @@ void invalidation(const Table &table)
 
 // The rest covers ccb6520. asio.cpp covers its onceflight-asio.hpp.
 
+// A program may share a Table with plugins that were built with another release's header.
+static_assert(sizeof(Table) == sizeof(std::pair<std::shared_ptr<void>, bool>));
+
 void typed_outcome(const Outcome &outcome)
 {
     FALLIBLE(outcome.result<int>(), std::shared_ptr<const int>);
