@@ -3,6 +3,7 @@
 #
 #   boost   runs the tests of async_run with Boost.Asio
 #   clang   runs the tests of the dispatcher and of async_run with clang
+#   plugin  unloads plugins that have called async_run
 #   paused  runs the dispatcher while a private Redis is paused
 #   grpc    runs the gRPC example
 #   drogon  runs the Drogon example, and the tests of async_run with a newer GCC and Asio. Debian 12 has no Drogon, so
@@ -35,6 +36,15 @@ step_boost() { passes asio g++ -std=c++20 -DUSE_BOOST; }
 
 step_clang() { passes dispatcher clang++ -std=c++17 && passes asio clang++ -std=c++20 -DUSE_BOOST; }
 
+# Without -fno-gnu-unique, the loader would never unload the plugin.
+step_plugin() {
+    build asio_plugin g++ -std=c++20 -DPLUGIN -shared -fPIC -fno-gnu-unique &&
+        mv "$work/asio_plugin" "$work/leader.so" &&
+        cp "$work/leader.so" "$work/follower.so" &&
+        build asio_plugin g++ -std=c++20 -rdynamic &&
+        "$work/asio_plugin" "$work/leader.so" "$work/follower.so"
+}
+
 # This step starts its own server, because pausing a shared one would disturb other tests.
 step_paused() (
     build paused_store g++ -std=c++17 || exit
@@ -66,5 +76,5 @@ step_drogon() {
         ./asio memory:"
 }
 
-for step in ${steps:-boost clang paused grpc drogon}; do check "$step" "step_$step"; done
+for step in ${steps:-boost clang plugin paused grpc drogon}; do check "$step" "step_$step"; done
 report
