@@ -3,10 +3,13 @@
 //
 //     c++ -std=c++20 -pthread asio_server.cpp $(pkg-config --cflags --libs onceflight) -o asio_server
 #include <asio.hpp>
+#include <asio/experimental/awaitable_operators.hpp>
 #include <onceflight-asio.hpp>
 
 #include <iostream>
+#include <optional>
 #include <sstream>
+#include <variant>
 
 namespace {
 
@@ -24,20 +27,32 @@ struct Row {
 
 int queries = 0;
 
-// This function simulates a database client. A real query needs a timeout.
-awaitable<Row> query_database(std::string path)
+// This function simulates a database client. It returns nothing if the query fails.
+awaitable<std::optional<Row>> query_database(std::string path)
 {
     ++queries;
     asio::steady_timer latency(co_await asio::this_coro::executor, 100ms);
     co_await latency.async_wait(use_awaitable);
     if (path != "/tea")
-        throw std::runtime_error("the query failed");
+        co_return std::nullopt;
     co_return Row{350};
+}
+
+awaitable<Row> query_with_timeout(std::string path)
+{
+    using namespace asio::experimental::awaitable_operators;
+    asio::steady_timer timeout(co_await asio::this_coro::executor, 30s);
+    // The query returns an optional, because `||` would ignore an exception and await the timer.
+    const auto first = co_await (query_database(path) || timeout.async_wait(use_awaitable));
+    const auto *row = std::get_if<std::optional<Row>>(&first);
+    if (row == nullptr || !row->has_value())
+        throw std::runtime_error("the query timed out or failed");
+    co_return row->value();
 }
 
 awaitable<std::string> respond(const onceflight::Table &prices, std::string path)
 {
-    const auto query = [&] { return query_database(path); };
+    const auto query = [&] { return query_with_timeout(path); };
     try {
         const auto row = co_await onceflight::async_run(prices, path, query);
         co_return "HTTP/1.0 200 OK\r\n\r\n" + std::to_string(row->cents);
