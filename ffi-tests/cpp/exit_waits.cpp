@@ -16,22 +16,22 @@ const std::thread::id main_thread = std::this_thread::get_id();
 bool destroyed_by_main = false;
 
 // This object is constructed first, so it is destroyed last.
-const struct Last {
-    ~Last()
+const struct ReportAtExit {
+    ~ReportAtExit()
     {
         std::printf("ending: %d passed, %d failed\n", destroyed ? 1 : 0, destroyed ? 0 : 1);
         std::fflush(stdout);
         _exit(destroyed ? 0 : 1);
     }
-} last;
+} report_at_exit;
 
-struct World {
-    bool counts = true;
-    World() = default;
-    World(World &&other) noexcept : counts(std::exchange(other.counts, false)) {}
-    ~World()
+struct SlowDestructor {
+    bool is_owner = true;
+    SlowDestructor() = default;
+    SlowDestructor(SlowDestructor &&other) noexcept : is_owner(std::exchange(other.is_owner, false)) {}
+    ~SlowDestructor()
     {
-        if (!counts)
+        if (!is_owner)
             return;
         if (std::this_thread::get_id() == main_thread) {
             destroyed_by_main = true;
@@ -50,11 +50,11 @@ struct World {
 int main()
 {
     alarm(300);
-    onceflight::Table worlds(onceflight::Options().completed_ttl(1ms));
+    onceflight::Table table(onceflight::Options().completed_ttl(1ms));
     // If the TTL ends before `run` returns, this thread has the last reference, so it tries again.
     do {
         destroyed_by_main = false;
-        (void)worlds.run("world", [] { return World(); });
+        (void)table.run("key", [] { return SlowDestructor(); });
     } while (destroyed_by_main);
     while (!destroying)
         std::this_thread::yield();
