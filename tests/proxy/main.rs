@@ -23,6 +23,7 @@ mod deployment;
 mod evict_all;
 mod forwarding;
 mod fragments;
+mod frames;
 mod hangs;
 mod harness;
 mod http;
