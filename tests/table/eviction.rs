@@ -76,6 +76,33 @@ fn popular_keys_survive_a_scan() {
     }
 }
 
+/// Each order's page is new, and is looked up again a little later. Three of four requests are for
+/// products, whose popularity follows Zipf's law.
+#[test]
+fn small_cache_keeps_recent_results_beside_popular_ones() {
+    const PRODUCTS: u32 = 1_000;
+    const WARM_UP: u64 = 3_000;
+    const REVISITS: u64 = 1_000;
+    const ORDERS_PER_REVISIT: u64 = 10;
+    const DELAY: u64 = 75;
+
+    let table = builder(PRODUCTS.into()).evict_by_popularity().build();
+    let is_miss = |key: String| table.run(&key, || 0).unwrap().role == Role::Led;
+    // The multiples of an irrational number are evenly distributed modulo 1.
+    let mut exponents = (0..).map(|step| (f64::from(step) * std::f64::consts::SQRT_2).fract());
+    let mut misses = 0;
+    for order in 0..WARM_UP + REVISITS * ORDERS_PER_REVISIT {
+        assert!(is_miss(format!("order {order}")));
+        for exponent in exponents.by_ref().take(3) {
+            is_miss(format!("product {:.0}", f64::from(PRODUCTS).powf(exponent)));
+        }
+        if order >= WARM_UP && order % ORDERS_PER_REVISIT == 0 {
+            misses += u64::from(is_miss(format!("order {}", order - DELAY)));
+        }
+    }
+    assert!(misses < REVISITS / 10, "{misses} of {REVISITS} recent results were evicted");
+}
+
 #[test]
 fn popular_keys_are_evicted_once_they_are_unused() {
     let table = builder(100).evict_by_popularity().build();
