@@ -1,8 +1,10 @@
 //! A blocking receive that does not stall a tokio runtime.
+//!
+//! The channels are `std`'s, because crossbeam's receiver yields before it sleeps, which delays it
+//! by milliseconds on a busy core.
 
 use std::cell::RefCell;
-
-use crossbeam_channel::{Receiver, RecvTimeoutError};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 
 use crate::platform::clock::{self, Timestamp};
 use crate::platform::runtime;
