@@ -18,6 +18,8 @@ pub const WORKLOADS: &[Workload] = &[
     with_goal(300, "cycle_16_fast", cycle::<16, FastHasher>),
     workload("cycle_64_fast", cycle::<64, FastHasher>),
     workload("run_16", run),
+    workload("timeout_16", timeout),
+    workload("scoped_timeout_16", scoped_timeout),
     workload("lease_16", lease),
     workload("fingerprint_16", fingerprint),
     workload("cancel_16", cancel),
@@ -86,6 +88,25 @@ fn run(rounds: usize) -> usize {
     counted(rounds, |round| {
         let outcome = table.run(&keys[round], || black_box(1)).unwrap();
         assert_eq!(Role::Led, outcome.role);
+    })
+}
+
+/// Only a follower needs the timeout, so a leader's cost is that of `run`.
+fn timeout(rounds: usize) -> usize {
+    let table: Table<16> = builder().build();
+    let keys = keys();
+    counted(rounds, |round| {
+        let outcome = table.request(&keys[round]).timeout(HOUR).run(|| black_box(1)).unwrap();
+        assert_eq!(Role::Led, outcome.role);
+    })
+}
+
+fn scoped_timeout(rounds: usize) -> usize {
+    let table: Table<16> = builder().build();
+    let keys = keys();
+    counted(rounds, |round| {
+        let call = table.request(&keys[round]).timeout(HOUR).run_async_scoped(async { 1 });
+        assert_eq!(Role::Led, poll_once(call).unwrap().role);
     })
 }
 

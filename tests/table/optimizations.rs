@@ -43,6 +43,40 @@ fn panic_in_evicted_destructor_keeps_completion() {
     assert_eq!(0, table.stats().in_flight);
 }
 
+// ---- a value that nobody else receives ----
+
+#[derive(Debug)]
+struct PanicsOnClone;
+
+impl Clone for PanicsOnClone {
+    fn clone(&self) -> Self {
+        std::panic::resume_unwind(Box::new("the value was cloned"))
+    }
+}
+
+#[test]
+fn unshared_value_is_not_cloned() {
+    let table: DedupTable<u64, PanicsOnClone> = DedupTable::new();
+    table.run(&1, || PanicsOnClone).unwrap();
+    table.try_run(&1, || Ok::<_, ()>(PanicsOnClone)).unwrap();
+    table.request(&1).timeout(LONG).run(|| PanicsOnClone).unwrap();
+    table.request(&1).run_detached(|| PanicsOnClone).unwrap();
+    pollster::block_on(table.run_async_scoped(&1, async { PanicsOnClone })).unwrap();
+    assert_eq!((5, 0), (table.stats().leads, table.stats().in_flight));
+}
+
+#[test]
+fn panic_in_the_leaders_clone_promotes_a_follower() {
+    let table: DedupTable<u64, PanicsOnClone> = DedupTable::new();
+    let mut next = None;
+    let work = || {
+        next = Some(follower(table.try_begin(&1)));
+        PanicsOnClone
+    };
+    assert!(catch_unwind(AssertUnwindSafe(|| table.run(&1, work))).is_err());
+    assert_eq!(2, next.unwrap().wait_timeout(MAX_WAIT).lead().attempt());
+}
+
 // ---- many keys ----
 
 #[test]
