@@ -132,25 +132,19 @@ fn cycle_through_promoted_leader_is_detected() {
     within(MAX_WAIT, || {
         let table = Table::new();
         let first = table.begin("b").lead();
+        let lead_and_request =
+            |own, other| run_nested(&table, own, (&table, other), &Barrier::new(1));
         thread::scope(|scope| {
-            let promoted = scope.spawn(|| {
-                let mut nested = None;
-                let outcome = table.run("b", || {
-                    wait_for_followers(&table, 1);
-                    nested = Some(kind(table.run("a", || unreachable!())));
-                    5
-                });
-                assert_eq!(Role::Led, outcome.unwrap().role);
-                nested.unwrap()
-            });
+            let promoted = scope.spawn(|| lead_and_request("b", "a"));
             wait_for_followers(&table, 1);
-            let other = scope.spawn(|| {
-                table.run("a", || table.run("b", || unreachable!()).unwrap().value).unwrap().value
-            });
+            let other = scope.spawn(|| lead_and_request("a", "b"));
             wait_for_followers(&table, 2);
             first.cancel().unwrap();
-            assert_eq!(ErrorKind::WouldDeadlock, promoted.join().unwrap());
-            assert_eq!(5, other.join().unwrap());
+            // The error goes to the thread that blocks last. That may be either, because a follower
+            // is counted before it blocks.
+            let nested = [promoted.join().unwrap(), other.join().unwrap()];
+            assert!(nested.contains(&Err(ErrorKind::WouldDeadlock)), "{nested:?}");
+            assert!(nested.contains(&Ok(Role::Shared)), "{nested:?}");
         });
     });
 }
