@@ -122,7 +122,8 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
             let first = head.clone();
             let mut rest = Some(Box::pin(async move {
                 let (end, writer, reservation, unsettled) = reading.await;
-                if let Err(error) = unsettled.settle(&head, executed, &end).1.await {
+                let (_, settling) = unsettled.settle(&head, executed, &end);
+                if let Err(error) = settling.await {
                     log::warn!(target: "onceflight", "a response was forwarded, but not stored: {error}");
                 }
                 writer.end(end, reservation);
@@ -150,7 +151,7 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
             for_proxy = keyed.request.recipient.is_proxy.then_some(NO);
             no_response(server, &keyed, head).map(|text| Body::from(Bytes::from(text)))
         }
-        end => Response::from_parts(head, end.into_body().with(reservation)),
+        end => Response::from_parts(head, end.into_body().counted_until_sent(reservation)),
     };
     if let Err(error) = settled {
         response.extensions_mut().insert(error);

@@ -29,7 +29,7 @@ pub(super) fn to_client<R>(mut reply: Response<Vec<u8>>, reads_gzip: bool) -> Re
         reply.map(|bytes| Body::whole(bytes, trailers))
     };
     match taken.and_then(|ReplayReservation(reservation)| Arc::into_inner(reservation)) {
-        Some(reservation) => reply.map(|body| body.with(reservation)),
+        Some(reservation) => reply.map(|body| body.counted_until_sent(reservation)),
         None => reply,
     }
 }

@@ -167,6 +167,46 @@ fn replay_without_memory_is_retryable() {
     assert_eq!(backend.seen(), 1);
 }
 
+/// The length of a response that does not fit into the buffers of a connection.
+const DOWNLOAD_LEN: usize = 24 * MB;
+
+/// Returns a client that has read only the start of a keyed response.
+fn stalled_download(proxy: &Proxy, key: &str) -> Client {
+    let mut client = Client::connect(proxy);
+    client.send(format!(
+        "POST /?{DOWNLOAD_LEN} HTTP/1.1\r\nhost: {HOST}\r\nidempotency-key: {key}\r\n\r\n"
+    ));
+    assert_eq!(client.read_bytes(12), "HTTP/1.1 200");
+    client
+}
+
+#[test]
+fn slow_downloads_reject_new_keys_but_started_ones_are_stored() {
+    let (backend, resume) = sized_backend();
+    let flags =
+        ["--max-body", "25000000", "--max-body-memory", "50000000", "--admin", "127.0.0.1:0"];
+    let proxy = Proxy::for_backend(&backend, &flags);
+    let url = proxy.url(&format!("/held?{}", 3 * MB));
+    thread::scope(|scope| {
+        let started = scope.spawn(|| pay(&url, "started", "tea"));
+        backend.wait_for(1);
+        let _downloads = ["1", "2"].map(|key| stalled_download(&proxy, key));
+        assert_eq!(used(&proxy), 2 * DOWNLOAD_LEN);
+        assert_eq!(problem(&pay(&proxy.url("/"), "new", "tea")), "overloaded");
+        resume.send(()).unwrap();
+        assert_eq!(started.join().unwrap().role(), "led");
+    });
+    wait_for_use(&proxy, 0);
+    let retry = pay(&url, "started", "tea");
+    assert_eq!((retry.role(), retry.body.len()), ("replayed", 3 * MB));
+
+    let replay = stalled_download(&proxy, "1");
+    wait_for_use(&proxy, DOWNLOAD_LEN);
+    drop(replay);
+    wait_for_use(&proxy, 0);
+    assert_eq!(backend.seen(), 3);
+}
+
 #[test]
 fn disconnected_clients_release_their_memory() {
     let (backend, resume) = sized_backend();
