@@ -47,9 +47,47 @@ const MAX_COLLECTED: usize = 64;
 /// Older samples are not compared, because the site may have changed the page.
 const MAX_SAMPLE_AGE: Duration = Duration::from_secs(60);
 
-/// A kind (`cookie`, `header` or `parameter`) and a name.
-pub type Name = (&'static str, String);
+/// The name of a cookie, header or parameter.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Name {
+    pub kind: Kind,
+    pub text: String,
+}
+
 pub type Names = BTreeSet<Name>;
+
+impl Name {
+    fn new(kind: Kind, text: &[u8]) -> Self {
+        Self { kind, text: text.escape_ascii().to_string() }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    Cookie,
+    Header,
+    Parameter,
+}
+
+impl Kind {
+    /// Converts a kind that `Identity::counted` has returned.
+    fn from_label(label: &str) -> Self {
+        match label {
+            "cookie" => Self::Cookie,
+            "parameter" => Self::Parameter,
+            _ => Self::Header,
+        }
+    }
+
+    /// Returns the last word of flags such as `--ignore-cookie`.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Cookie => "cookie",
+            Self::Header => "header",
+            Self::Parameter => "parameter",
+        }
+    }
+}
 
 /// The parts of a request that affect coalescing.
 struct Visitor {
@@ -132,7 +170,7 @@ impl Advice {
     }
 
     pub fn observe(self: &Arc<Self>, rules: &Identity, request: &Parts) -> Visit {
-        let named = |kind, name: &[u8]| (kind, name.escape_ascii().to_string());
+        let named = |kind, name: &[u8]| Name::new(Kind::from_label(kind), name);
         // Names that the configuration ignores are included. They also distinguish visitors, and
         // `--public` would share pages between visitors who differ in them.
         let mut strict = rules.strict();
@@ -146,7 +184,7 @@ impl Advice {
         let preferences = self.hasher.hash_one([HOST, ACCEPT, ACCEPT_LANGUAGE].map(first));
         let visitor = Arc::new(Visitor { preferences, parts: parts.collect() });
         let counted_by = |rules: &Identity| -> Names {
-            rules.counted(request).into_iter().map(|it| named(it.0, it.1)).collect()
+            rules.counted(request).into_iter().map(|(kind, name, _)| named(kind, name)).collect()
         };
         let mut public = rules.clone();
         public.public("*");
@@ -160,8 +198,8 @@ impl Advice {
                 name_info.is_implied |= !by_default.contains(name);
                 name_info.is_configured |= by_default.contains(name) && !on_public.contains(name);
             }
-            let is_login = |login: &String| is_named(name.1.as_bytes(), login);
-            if name.0 == "cookie" && self.login.as_ref().is_some_and(is_login) {
+            let is_login = |login: &String| is_named(name.text.as_bytes(), login);
+            if name.kind == Kind::Cookie && self.login.as_ref().is_some_and(is_login) {
                 findings.require_comparison(name, "it is the --caller-cookie");
             }
         }
@@ -262,7 +300,7 @@ impl Visit {
         let mut findings = self.advice.findings.lock();
         for set in headers.get_all(SET_COOKIE).iter().filter(|_| may_log_in) {
             let name = set.as_bytes().split(|byte| *byte == b'=').next().unwrap_or_default();
-            let name = ("cookie", name.trim_ascii().escape_ascii().to_string());
+            let name = Name::new(Kind::Cookie, name.trim_ascii());
             findings.require_comparison(&name, "it may be a login cookie");
         }
         for (name, _) in self.visitor.parts.iter().filter(|_| is_private) {
@@ -311,11 +349,11 @@ fn sharing_needs_public(
     response: &response::Parts,
 ) -> Option<bool> {
     let mut rules = rules.clone();
-    for (kind, name) in names {
-        match *kind {
-            "cookie" => rules.ignore_cookie(name),
-            "parameter" => rules.ignore_parameter(name),
-            _ => rules.ignore(name.parse().ok()?).ok()?,
+    for Name { kind, text } in names {
+        match kind {
+            Kind::Cookie => rules.ignore_cookie(text),
+            Kind::Parameter => rules.ignore_parameter(text),
+            Kind::Header => rules.ignore(text.parse().ok()?).ok()?,
         }
     }
     if rules.shares_for(request, response).is_some() {
@@ -333,23 +371,26 @@ pub struct PageBuffer {
 }
 
 /// A body that is copied while it is sent to the client, until the copy exceeds the limit.
-struct CopyingBody(Body, Option<PageBuffer>);
+struct CopyingBody {
+    body: Body,
+    copy: Option<PageBuffer>,
+}
 
 impl PageBuffer {
     pub fn collect(self, body: Body) -> Body {
         if body.is_end_stream() {
             body
         } else {
-            Body::Streaming(Box::new(CopyingBody(body, Some(self))))
+            Body::Streaming(Box::new(CopyingBody { body, copy: Some(self) }))
         }
     }
 }
 
 impl Source for CopyingBody {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> FramePoll {
-        let frame = ready!(Pin::new(&mut self.0).poll_frame(cx));
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         if let Some(bytes) = frame.iter().flatten().find_map(Frame::data_ref) {
-            self.1.take_if(|page| {
+            self.copy.take_if(|page| {
                 page.bytes.extend_from_slice(bytes);
                 page.bytes.len() > MAX_PAGE_LEN
             });
@@ -358,15 +399,15 @@ impl Source for CopyingBody {
     }
 
     fn has_ended(&self) -> bool {
-        self.0.is_end_stream()
+        self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0.size_hint()
+        self.body.size_hint()
     }
 
     fn finish(self: Box<Self>) {
-        let Some(PageBuffer { visit, is_gzipped, bytes }) = &self.1 else { return };
+        let Some(PageBuffer { visit, is_gzipped, bytes }) = &self.copy else { return };
         if let Some(words) = Words::from_body(bytes, *is_gzipped, &visit.advice.hasher) {
             let sample = Sample { visitor: Arc::clone(&visit.visitor), words, at: Instant::now() };
             visit.advice.findings.lock().compare(&visit.path, sample);

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
-use super::advice::{Advice, Findings, Name, Names, Page};
+use super::advice::{Advice, Findings, Kind, Name, Names, Page};
 
 /// No advice is given with fewer equal response pairs than this.
 const MIN_EQUAL_PAIRS: u64 = 3;
@@ -63,7 +63,9 @@ impl Findings {
         for (path, stats) in &paths {
             writeln!(text, "\n# {stats}\npublic {path}")?;
         }
-        for (name @ (kind, bare), stats) in names {
+        for (name, stats) in names {
+            let kind = name.kind.label();
+            let bare = &name.text;
             let is_implied = self.names[name].is_implied;
             writeln!(text, "\n# {kind} {bare}: {stats}")?;
             match self.reason_to_compare(name, stats) {
@@ -103,11 +105,11 @@ impl Findings {
     fn reason_to_compare(&self, name: &Name, stats: Stats) -> Option<&'static str> {
         // Clients control these names, and each must be a single word in the file.
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-        let is_word = !name.1.is_empty() && name.1.bytes().all(is_plain);
+        let is_word = !name.text.is_empty() && name.text.bytes().all(is_plain);
         // Some differences are tolerated for a cookie, because a cookie can affect one page, such
         // as a cart, and no others. No differences are tolerated for a header or a parameter, which
         // may select the content.
-        let tolerated = if name.0 == "cookie" { stats.equal } else { 0 };
+        let tolerated = if name.kind == Kind::Cookie { stats.equal } else { 0 };
         self.names[name]
             .reason_to_compare
             .or((stats.different > tolerated).then_some("the pages differed"))
@@ -147,7 +149,7 @@ impl Findings {
                 return self.stats([page], has_varied).equal > 0;
             }
             // A parameter that is not ignored may select any page of the site.
-            name.0 != "parameter" && self.names.get(name).is_some_and(|it| !it.is_configured)
+            name.kind != Kind::Parameter && self.names.get(name).is_some_and(|it| !it.is_configured)
         })
     }
 
