@@ -3,6 +3,7 @@
 #include <csignal>
 #include <functional>
 #include <future>
+#include <optional>
 #include <string>
 #include <thread>
 
@@ -166,26 +167,50 @@ void queue_delivers_events()
 }
 
 #ifndef _WIN32
-// A file size limit of one byte makes the store's writes fail.
+// Makes SQLite's writes fail for its lifetime, with a file size limit of one byte.
+class Outage {
+public:
+    Outage()
+    {
+        REQUIRE(getrlimit(RLIMIT_FSIZE, &previous_limit_) == 0);
+        const rlimit limit{1, previous_limit_.rlim_max};
+        REQUIRE(setrlimit(RLIMIT_FSIZE, &limit) == 0);
+    }
+    ~Outage() { REQUIRE(setrlimit(RLIMIT_FSIZE, &previous_limit_) == 0); }
+
+private:
+    rlimit previous_limit_{};
+};
+
 void leader_gets_result_when_store_write_fails()
 {
     const auto table = Table::open(url, Options().store_timeout(1s));
-    rlimit before{}, none{};
-    REQUIRE(getrlimit(RLIMIT_FSIZE, &before) == 0);
-    none = before;
-    none.rlim_cur = 1;
-    const auto previous_handler = std::signal(SIGXFSZ, SIG_IGN);
-    {
-        const auto answer = table.run(new_key(), [&] {
-            REQUIRE(setrlimit(RLIMIT_FSIZE, &none) == 0);
-            return Body{5, "made"};
-        });
-        CHECK(answer.role() == Role::unrecorded && answer.status() == 5 && answer.body() == "made");
-        EXPECT(ONCEFLIGHT_E_STORE, thrown([&] { (void)table.begin(new_key()); }));
-    }
-    REQUIRE(setrlimit(RLIMIT_FSIZE, &before) == 0);
-    std::signal(SIGXFSZ, previous_handler);
+    std::optional<Outage> outage;
+    const auto answer = table.run(new_key(), [&] {
+        outage.emplace();
+        return Body{5, "made"};
+    });
+    CHECK(answer.role() == Role::unrecorded && answer.status() == 5 && answer.body() == "made");
+    EXPECT(ONCEFLIGHT_E_STORE, thrown([&] { (void)table.begin(new_key()); }));
+    outage.reset();
     CHECK(table.run(new_key(), [] { return "x"; }).role() == Role::led);
+}
+
+void failed_cancel_is_finished_and_can_be_repeated()
+{
+    const auto table = Table::open(url, Options().store_timeout(1s).lease(1h));
+    const auto key = new_key();
+    auto outcome = table.begin(key);
+    const auto cancel = [&] { outcome.lead().cancel(); };
+    std::optional<Outage> outage(std::in_place);
+    auto code = thrown(cancel);
+    outage.reset();
+    EXPECT(ONCEFLIGHT_E_STORE, code);
+
+    CHECK(opened().run(key, [] { return "x"; }).role() == Role::led);
+    while (code == ONCEFLIGHT_E_STORE)
+        code = thrown(cancel);
+    EXPECT(ONCEFLIGHT_OK, code);
 }
 #endif
 
@@ -267,9 +292,13 @@ int main(int argc, char **argv)
     const auto sqlite = url.rfind("sqlite:", 0) == 0;
 #ifdef _WIN32
     SKIP(leader_gets_result_when_store_write_fails);
+    SKIP(failed_cancel_is_finished_and_can_be_repeated);
 #else
-    if (sqlite)
+    if (sqlite) {
+        std::signal(SIGXFSZ, SIG_IGN); // A write during an Outage would otherwise end the process.
         RUN(leader_gets_result_when_store_write_fails);
+        RUN(failed_cancel_is_finished_and_can_be_repeated);
+    }
 #endif
     if (sqlite || url.rfind("postgres:", 0) == 0)
         RUN(sql_returns_statement_text);

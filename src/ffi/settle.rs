@@ -22,8 +22,10 @@ use crate::table::internal::Settle;
 /// call onceflight_complete_oversized. If you instead abandon the lead, decline it, or leave it
 /// unsettled for a minute, a store-backed table records that the work was done, but stores no
 /// response.
-/// @retval ONCEFLIGHT_E_STORE The lead is still unsettled. Complete it again, or abandon it to make
-/// the library retry storing the response in the background.
+/// @retval ONCEFLIGHT_E_STORE The lead is still unsettled. Do not repeat the work. Complete the
+/// lead again, or call onceflight_abandon to make the library store the response in the background.
+/// After a minute without either call, the library does that by itself. Completing again then still
+/// succeeds, but cannot change the response.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete(
     table: *const onceflight_table,
@@ -140,6 +142,9 @@ pub unsafe extern "C" fn onceflight_complete_oversized(
 ///
 /// If your deadline has ended the work, call onceflight_abandon or onceflight_fail_with instead,
 /// because the first follower may have no time left either.
+///
+/// @retval ONCEFLIGHT_E_STORE The library finishes the cancellation later. You need not repeat the
+/// call, but it succeeds once the store is back.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_cancel(
     table: *const onceflight_table,
@@ -175,6 +180,7 @@ pub unsafe extern "C" fn onceflight_abandon(
 /// becomes the leader.
 ///
 /// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled.
+/// @retval ONCEFLIGHT_E_STORE As for onceflight_cancel. The followers do not receive the response.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_cancel_with(
     table: *const onceflight_table,
@@ -231,6 +237,8 @@ pub unsafe extern "C" fn onceflight_fail_with(
 }
 
 /// Settles a lead whose response must not be shared. The followers receive ONCEFLIGHT_BYPASS.
+///
+/// @retval ONCEFLIGHT_E_STORE As for onceflight_cancel. A follower becomes the leader instead.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_decline(
     table: *const onceflight_table,

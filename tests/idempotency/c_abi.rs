@@ -8,6 +8,8 @@ use std::ptr::{null, null_mut};
 use onceflight::ffi::*;
 use onceflight::{IdempotencyTable, Response};
 
+use crate::support::wait_until;
+
 /// A table and its event queue.
 struct Caller {
     table: *mut onceflight_table,
@@ -187,6 +189,43 @@ fn failed_async_completion_is_retried_after_abandon() {
     let (code, status, _) = caller.begin("k");
     assert!([ONCEFLIGHT_SHARED, ONCEFLIGHT_REPLAYED].contains(&code) && status == 5);
     assert!(start.elapsed() < std::time::Duration::from_secs(30));
+}
+
+#[test]
+fn failed_cancellation_is_finished_and_can_be_repeated() {
+    let file = File::new("cancels");
+    let successor = Caller::open(&file.url());
+    let caller = Caller::open_with(&file.url(), 500);
+    // SAFETY: live pointers.
+    let cancel = |way, lead| unsafe {
+        match way {
+            "cancel" => onceflight_cancel(caller.table, lead),
+            "cancel_with" => onceflight_cancel_with(caller.table, lead, 1, null(), 0),
+            "decline" => onceflight_decline(caller.table, lead),
+            _ => caller.settled(onceflight_cancel_async(caller.table, lead, caller.queue, 7)),
+        }
+    };
+    let ways = ["cancel", "cancel_with", "decline", "cancel_async"];
+    let leads = ways.map(|way| (way, caller.lead(way)));
+    let writer = rusqlite::Connection::open(&file.0).unwrap();
+    writer.execute_batch("BEGIN IMMEDIATE").unwrap();
+    for (way, lead) in leads {
+        assert_eq!(ONCEFLIGHT_E_STORE, cancel(way, lead), "{way}");
+        assert_eq!(ONCEFLIGHT_E_STALE, caller.settled(caller.complete(lead)), "{way}");
+    }
+    assert_eq!(ONCEFLIGHT_E_STORE, cancel("cancel", leads[0].1));
+    writer.execute_batch("COMMIT").unwrap();
+
+    for (way, lead) in leads {
+        let next = successor.lead(way);
+        let mut code = ONCEFLIGHT_E_STORE;
+        wait_until("a reply from the store", || {
+            code = cancel(way, lead);
+            code != ONCEFLIGHT_E_STORE
+        });
+        assert_eq!([ONCEFLIGHT_OK, ONCEFLIGHT_E_STALE], [code, cancel(way, lead)], "{way}");
+        assert_eq!(ONCEFLIGHT_OK, successor.settled(successor.complete(next)), "{way}");
+    }
 }
 
 #[test]

@@ -179,6 +179,18 @@ fn failed_release_is_retried_in_the_background() {
     }
 }
 
+#[test]
+fn withdrawn_response_is_not_stored_after_a_failed_cancellation() {
+    let [one, two] = processes(|table| table.store_timeout(SHORT * 2).lease(Duration::MAX));
+    let lead = one.begin("k").lead();
+    one.flaky.every(Operation::Complete, Fault::Fail);
+    one.flaky.every(Operation::Release, Fault::Fail);
+    let lead = lead.complete(response(1)).unwrap_err().lead.expect("a live lead");
+    assert_eq!(ErrorKind::Store, kind(lead.cancel()));
+    one.flaky.clear_faults();
+    drop(two.begin_waiting("k").lead());
+}
+
 /// The leader's own heartbeat finds a completed record, and must not treat that as a takeover.
 #[test]
 fn unacknowledged_completion_can_be_repeated() {

@@ -5,6 +5,7 @@
 //! | `state.rs` | `LeadState` | decides every transition of a lead; pure |
 //! | `registry.rs` | `LeaseRegistry` | stores the leads, and applies an event to one of them atomically |
 //! | `driver.rs` | [`LeadDriver`] | turns calls into events, and makes the store calls that they require |
+//! | `handovers.rs` | `Handovers` | remembers the failed settlements that the table finishes for their leaders |
 //! | `heartbeat.rs` | [`Heartbeat`] | hands leads whose timer has fired to the driver, on worker threads |
 //! | `housekeeper.rs` | [`Housekeeper`] | purges expired records, and retries releases that have no owner any more |
 //! | `failure.rs`, `notes.rs` | | the auxiliary records with a failure message and an operator note |
@@ -14,6 +15,7 @@
 mod counters;
 mod driver;
 mod failure;
+mod handovers;
 mod heartbeat;
 mod housekeeper;
 mod notes;

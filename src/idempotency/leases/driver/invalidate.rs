@@ -52,6 +52,10 @@ impl LeadDriver {
             Some(lead) => {
                 let release = Release::Cancel { successor: false, keep: Duration::ZERO };
                 let released = self.store.release(key, lead.held, release, self.deadline())?;
+                if released == Settled::Done {
+                    // For its leader, the response was stored and then forgotten.
+                    self.handovers.lock().mark_stored(lead.id);
+                }
                 self.apply(lead.id, Event::Remove);
                 self.after_settle(&lead, Timing::Deferred);
                 released == Settled::Done

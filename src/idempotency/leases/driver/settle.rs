@@ -27,7 +27,10 @@ impl LeadDriver {
         response: &Response,
         ttl: Option<Duration>,
     ) -> Result<(), Error> {
-        let (lead, effects) = self.apply_for_leader(id, Event::Complete(response.clone(), ttl))?;
+        let Some((lead, effects)) = self.try_apply(id, Event::Complete(response.clone(), ttl))
+        else {
+            return self.repeat_completion(id);
+        };
         let Action::Complete { ttl } = effects.action else { unreachable!("{effects:?}") };
         let result = self.write_response(&lead, ttl);
         if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::TooLarge) {
@@ -47,7 +50,9 @@ impl LeadDriver {
             Settle::Abandon => Intent::Abandon,
             Settle::AbandonWith(_) => Intent::AbandonWith,
         };
-        let (lead, effects) = self.apply_for_leader(id, Event::Settle(intent))?;
+        let Some((lead, effects)) = self.try_apply(id, Event::Settle(intent)) else {
+            return self.repeat_settlement(id, intent);
+        };
         let promotes = matches!(how, Settle::Cancel) && self.config.on_cancel == OnCancel::Promote;
         let sequence = self.groups.next_group_sequence(&lead.tracked_key);
         let has_group = self.write_settlement(&lead, effects.action, promotes)?;
