@@ -29,7 +29,7 @@ from ._native import (
     quick,
     raw_complete,
 )
-from .errors import Forked, NothingHappened, OnceflightError, TooLarge
+from .errors import Forked, NothingHappened, OnceflightError, StoreFailed, TooLarge
 
 Leader = List[Any]
 """Who leads a key in this process, for those who wait: the only thread that can settle it, or 0; likewise a task; since
@@ -160,7 +160,8 @@ class Grant:
         if event.lead:  # one that is settled already is stale, and nothing happens
             calls = self.core.calls
             if self.state == DONE:
-                calls.complete_unkept(self.core.pointer, event.lead, 0)
+                if calls.complete_unkept(self.core.pointer, event.lead, 0) == StoreFailed.code:
+                    calls.abandon(self.core.pointer, event.lead)  # The library then retries the completion.
             else:
                 settle = calls.abandon if self.state == STARTED else calls.cancel
                 settle(self.core.pointer, event.lead)
@@ -326,6 +327,8 @@ class Lead:
         """The work had no effect: the next caller in line leads, or the key is free again.
 
         If your deadline has ended the work, ``abandon`` instead, because that caller may have no time left either.
+
+        If this raises StoreFailed, this process tells the store later. You may repeat the call, but need not.
         """
         self._settle("cancel")
 
@@ -394,7 +397,16 @@ class Lead:
         return code
 
     def _settle(self, name: str, *arguments: Any) -> None:
-        self._settled(self._call(name, *arguments), name.startswith("complete"))
+        code = self._call(name, *arguments)
+        if code == StoreFailed.code and name.startswith(("cancel", "abandon")):
+            self._handed_over()
+        self._settled(code, name.startswith("complete"))
+
+    def _handed_over(self) -> None:
+        """The library finishes the release, so a wait for the key is no deadlock. The grant stays for a repeated call."""
+        grant = self._grant
+        if grant is not None:
+            grant.settled()
 
     def _settled(self, code: int, completes: bool = True) -> None:
         grant = self._grant
