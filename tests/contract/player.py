@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 import queue
+import sqlite3
 import subprocess
 import tempfile
 import threading
@@ -40,6 +41,12 @@ class Target:
     environment: dict[str, str]
     url: str
     tags: set[str]  # Its language, its kind of table and its capabilities.
+
+    def supports_outages(self) -> bool:
+        """An outage is a lock on the SQLite file. A prebuilt adapter, which has no `environment`, may run on a platform
+        that does not see this lock.
+        """
+        return self.url.startswith("sqlite:") and bool(self.environment)
 
 
 class Process:
@@ -110,7 +117,8 @@ def normalize(event: str) -> str:
     """Gives each error the name that docs/errors.md uses, and abbreviates the oversized value."""
     if event.startswith("error ONCEFLIGHT_E_"):
         return "error " + event.removeprefix("error ONCEFLIGHT_E_").title().replace("_", "")
-    return {"error InvalidArgument": "error Invalid", OVERSIZED: "oversized"}.get(event, event)
+    names = {"error InvalidArgument": "error Invalid", "error StoreFailed": "error Store", OVERSIZED: "oversized"}
+    return names.get(event, event)
 
 
 def starts_work(event: str) -> bool:
@@ -142,9 +150,12 @@ class Player:
         self._target = target
         self._folder = folder
         self._processes: dict[bool, Process] = {}  # The key says whether this is the process for `elsewhere`.
+        self._writer: sqlite3.Connection | None = None  # This connection holds the write lock during an outage.
 
-    def play(self, scenario: Scenario) -> list[str]:
-        """Returns the result of each step, or raises Failed."""
+    def play(self, scenario: Scenario) -> list[str] | None:
+        """Returns the result of each step, or raises Failed. Returns None if the target cannot play the scenario."""
+        if any(step.action.verb == "outage" for step in scenario.steps) and not self._target.supports_outages():
+            return None
         self._calls: dict[str, Call] = {}
         self._executions = 0
         self._fences: dict[str, list[int]] = defaultdict(list)  # The fences of each key, in the order of its leaders.
@@ -168,6 +179,7 @@ class Player:
 
     def stop(self) -> str:
         """Stops the processes, and returns the end of their standard error."""
+        self._end_outage()
         logs = ""
         while self._processes:
             _, process = self._processes.popitem()
@@ -183,6 +195,16 @@ class Player:
         reply = self._processes[is_elsewhere].ask(Action("open", {"url": self._target.url, **scenario.options}))
         if reply != "ok":
             raise Failed(f"opening the table gave `{reply}`")
+
+    def _start_outage(self) -> None:
+        path = os.path.join(self._folder, self._target.url.removeprefix("sqlite:"))
+        self._writer = sqlite3.connect(path, timeout=TIMEOUT, isolation_level=None)
+        self._writer.execute("BEGIN IMMEDIATE")
+
+    def _end_outage(self) -> None:
+        if self._writer is not None:
+            self._writer.close()
+            self._writer = None
 
     def _repeat(self, step: Step, expected: str) -> str:
         def succeeds_without_work() -> bool:
@@ -220,6 +242,12 @@ class Player:
         verb = step.action.verb
         if verb == "sleep":
             time.sleep(int(step.action.fields["time"]) / 1000)
+            return ""
+        if verb == "outage":
+            self._start_outage()
+            return ""
+        if verb == "recovery":
+            self._end_outage()
             return ""
         if verb == "executions":
             return str(self._executions)

@@ -14,12 +14,12 @@ VERBS = {
     **ENDINGS,
     **dict.fromkeys(["get", "forget", "evict"], ["key"]),
     **dict.fromkeys(["insert", "forget_if"], ["key", "value"]),
-    **dict.fromkeys(["open", "clear", "close", "abort", "executions", "fences", ""], []),
+    **dict.fromkeys(["open", "clear", "close", "abort", "executions", "fences", "outage", "recovery", ""], []),
     "sleep": ["time"],
 }
 
 # An adapter ignores a field that it does not know, so the parser rejects misspelled names.
-DURATIONS = {"ttl", "stale_for", "renew_before", "timeout", "lease", "max_lead", "time"}
+DURATIONS = {"ttl", "stale_for", "renew_before", "timeout", "lease", "max_lead", "store_timeout", "time"}
 FIELDS = DURATIONS | {
     *("key", "value", "fingerprint", "recover", "background", "at_most_once", "heartbeat", "fail_all"),
     *("max_in_flight", "max_waiters", "max_completed", "max_response_len", "retain_all_but"),

@@ -90,6 +90,7 @@ static int32_t open_table(const command *command)
         {"at_most_once", onceflight_options_set_at_most_once},
         {"heartbeat", onceflight_options_set_heartbeat},
         {"max_lead", onceflight_options_set_max_lead_ms},
+        {"store_timeout", onceflight_options_set_store_timeout_ms},
         {"fail_all", onceflight_options_set_on_cancel},
         {"max_in_flight", onceflight_options_set_max_in_flight},
         {"max_waiters", onceflight_options_set_max_waiters},
@@ -178,6 +179,8 @@ static void settle(const call *call, const command *ending)
         code = onceflight_abandon(table, call->lead);
     if (is_run && code == ONCEFLIGHT_E_TOO_LARGE)
         code = onceflight_complete_oversized(table, call->lead, 0);
+    if (is(ending, "return") && code == ONCEFLIGHT_E_STORE)
+        onceflight_abandon(table, call->lead);
 
     if (call->has_replied)
         return;

@@ -80,6 +80,8 @@ Table open_table(const Command &command)
         options.heartbeat(command.number("heartbeat") == 1);
     if (command.has("max_lead"))
         options.max_lead(command.duration("max_lead"));
+    if (command.has("store_timeout"))
+        options.store_timeout(command.duration("store_timeout"));
     if (command.has("fail_all"))
         options.on_cancel(onceflight::OnCancel::fail_all);
     if (command.has("max_in_flight"))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import gc
 import os
 import sys
 import threading
@@ -19,7 +20,7 @@ from typing import Any, Callable
 import onceflight
 from onceflight import Lead, Response, Table, dedupe
 
-DURATIONS = {"ttl", "stale_for", "renew_before", "timeout", "lease", "max_lead"}
+DURATIONS = {"ttl", "stale_for", "renew_before", "timeout", "lease", "max_lead", "store_timeout"}
 FLAGS = {"at_most_once", "heartbeat", "background", "recover"}
 
 MODE = sys.argv[1]
@@ -143,7 +144,8 @@ def call(table: Table, command: Command) -> None:
             result = table.begin(command.key, **command.options)
         if isinstance(result, Lead):
             command.report(describe(result))
-            settlement(result, command.ending.result())()
+            with result:
+                settlement(result, command.ending.result())()
             result = "ok"
         command.report(text_of(result))
 
@@ -160,7 +162,8 @@ async def call_async(table: Table, command: Command) -> None:
             result = await table.aio.begin(command.key, **command.options)
         if isinstance(result, Lead):
             command.report(describe(result))
-            await table.aio.settle(settlement(result, await asyncio.wrap_future(command.ending)))
+            with result:
+                await table.aio.settle(settlement(result, await asyncio.wrap_future(command.ending)))
             result = "ok"
         command.report(text_of(result))
 
@@ -180,6 +183,7 @@ def execute(table: Table, command: Command) -> str:
 
 
 def main() -> None:
+    gc.disable()  # No key may depend on the garbage collector for its release.
     loop = asyncio.new_event_loop()
     threading.Thread(target=loop.run_forever).start()
     table = Table()

@@ -246,6 +246,7 @@ impl Table {
         if url != "memory:" {
             let builder = with!(builder!(IdempotencyTable::builder(), command),
                 ttl: command.duration("ttl"),
+                store_timeout: command.duration("store_timeout"),
                 max_response_len: command.number("max_response_len"),
             );
             return builder.open(url).map(Self::Store);
