@@ -5,8 +5,12 @@ read its body.
 """
 
 import asyncio
+import contextvars
+import gc
 import io
+import json
 import uuid
+import weakref
 from types import ModuleType
 from unittest import mock
 
@@ -93,6 +97,27 @@ def shorten_body(get_response):
         request._body = request.body[:3]
         request._stream = io.BytesIO(request.body)
         return get_response(request)
+
+    return middleware
+
+
+def replace_input(get_response):
+    def middleware(request):
+        request.META["wsgi.input"] = io.BytesIO(request.body)
+        return get_response(request)
+
+    return middleware
+
+
+def use_new_context(get_response):
+    return lambda request: contextvars.Context().run(get_response, request)
+
+
+def serialize_meta(get_response):
+    def middleware(request):
+        response = get_response(request)
+        json.dumps({name: value for name, value in request.META.items() if not name.startswith("wsgi.")})
+        return response
 
     return middleware
 
@@ -210,6 +235,46 @@ def test_a_django_middleware_may_replace_the_body(tmp_path):
     shop.middleware = [f"{__name__}.shorten_body"]
     assert shop.post(TEXT) == ACCEPTED
     assert shop.notes == [b"tea"]
+
+
+@pytest.mark.parametrize("middleware", ["replace_input", "use_new_context"])
+def test_a_django_middleware_hides_no_dropped_upload(tmp_path, middleware):
+    shop = DjangoShop(tmp_path, "key")
+    shop.middleware = [f"{__name__}.{middleware}"]
+    assert shop.post(TEXT, is_dropped=True) == INCOMPLETE
+    assert shop.post(TEXT) == ACCEPTED
+    assert shop.notes == [NOTE]
+
+
+def test_a_flask_hook_that_replaces_the_input_hides_no_dropped_upload(tmp_path):
+    shop = FlaskShop(tmp_path, "key")
+
+    @shop.app.before_request
+    def copy_body():
+        environ = flask.request.environ
+        environ["wsgi.input"] = io.BytesIO(environ["wsgi.input"].read())
+
+    assert shop.post(TEXT, is_dropped=True) == INCOMPLETE
+    assert shop.post(TEXT) == ACCEPTED
+    assert shop.notes == [NOTE]
+
+
+@pytest.mark.parametrize("policy", [None, *POLICIES])
+def test_djangos_meta_can_be_serialized(tmp_path, policy):
+    shop = DjangoShop(tmp_path, policy)
+    shop.middleware = [f"{__name__}.serialize_meta"]
+    assert shop.post(TEXT) == ACCEPTED
+
+
+def test_django_keeps_no_stream_after_its_request(tmp_path):
+    shop = DjangoShop(tmp_path, None)
+    shop.headers = {}
+    stream = SERVER_STREAMS["gunicorn"](NOTE)
+    reference = weakref.ref(stream)
+    assert shop.post(TEXT, stream=stream) == ACCEPTED
+    del stream
+    gc.collect()
+    assert reference() is None
 
 
 @WSGI_SHOPS
