@@ -1,4 +1,4 @@
-"""Tests that REST framework's user is valid in the view's transaction. django_cases.py runs them."""
+"""Tests that the user is valid in the view's transaction. django_cases.py runs them."""
 
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +13,7 @@ from django.conf import settings
 from django.contrib.admin.models import ADDITION, LogEntry
 from django.contrib.auth.backends import ModelBackend
 from django.contrib.auth.models import Group, User
-from django.db import DatabaseError, OperationalError, connection, transaction
+from django.db import DatabaseError, OperationalError, connection, connections, transaction
 from django.db.models import Prefetch
 from django.http import HttpResponse
 from django.utils import timezone
@@ -22,6 +22,8 @@ from django_api import STYLES, Api, authenticator_of, query
 from rest_framework.authentication import SessionAuthentication
 from rest_framework.exceptions import AuthenticationFailed
 from rest_framework.permissions import BasePermission
+
+from onceflight.django import once
 
 on_postgres = skipUnless(connection.vendor == "postgresql", "the statements need Postgres")
 
@@ -333,3 +335,69 @@ class IsolationLevels(OutdatedUsers):
         with connection.execute_wrapper(record):
             self.post(path)
         self.assertEqual(sum("auth_user" in sql for sql in statements), 1)
+
+
+class MysqlSnapshots:
+    """Tests when a session's user is loaded at REPEATABLE READ. test_django_races.py tests the effect on a race."""
+
+    def setUp(self):
+        options = {"isolation_level": "repeatable read"}
+        with connection.cursor() as cursor:
+            has_snapshot_isolation = cursor.execute("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'") > 0
+        if has_snapshot_isolation:
+            options["init_command"] = "SET innodb_snapshot_isolation = OFF"
+        patch = mock.patch.dict(connection.settings_dict, OPTIONS=options)
+        patch.start()
+        self.addCleanup(patch.stop)
+        connection.close()
+        self.addCleanup(connection.close)
+        self.client.force_login(User.objects.create(username="ada"))
+
+    def post(self, handle):
+        """Requests a view that calls ``handle`` after another connection has spent the credit."""
+
+        @once
+        def view(request):
+            on_another_connection(spend_credit)
+            return HttpResponse(handle(request))
+
+        User.objects.update(last_name="unspent")
+        name = uuid.uuid4().hex
+        django_views.urlpatterns.append(urls.path(name, view))
+        return self.client.post(f"/{name}", headers={"Idempotency-Key": "k1"})
+
+    def test_reading_the_user_starts_no_snapshot(self):
+        def handle(request):
+            self.assertEqual(request.user.username, "ada")
+            on_another_connection(lambda: Group.objects.create(name="late"))
+            return Group.objects.count()
+
+        self.assertEqual(self.post(handle).content, b"1")
+
+    def test_the_user_is_loaded_again_after_a_lock_or_a_read(self):
+        def handle(request):
+            query(statement)
+            return request.user.last_name
+
+        for statement in (
+            "SELECT count(*) FROM auth_group FOR UPDATE",
+            "SELECT count(*) FROM auth_group",
+            "update auth_group set name = name",
+            "DELETE FROM auth_group",
+            "INSERT INTO auth_group (name) VALUES ('staff') ON DUPLICATE KEY UPDATE name = name",
+        ):
+            with self.subTest(statement):
+                self.assertEqual(self.post(handle).content, b"spent")
+
+    def test_the_user_is_loaded_again_in_the_views_own_block(self):
+        self.assertEqual(self.post(transaction.atomic(lambda request: request.user.last_name)).content, b"spent")
+
+    def test_the_user_is_loaded_again_after_the_transaction(self):
+        self.assertEqual(self.post(lambda request: "").wsgi_request.user.last_name, "spent")
+
+    def test_a_user_from_another_database_is_loaded_again(self):
+        connections["users"] = connection.copy()
+        self.addCleanup(connections.__delitem__, "users")
+        self.addCleanup(connections["users"].close)
+        with self.settings(DATABASE_ROUTERS=[SimpleNamespace(db_for_read=lambda model, **hints: "users")]):
+            self.assertEqual(self.post(lambda request: request.user.last_name).content, b"spent")

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, Dict, Optional, Tuple
 
-from django.db import DatabaseError, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, transaction
 from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
@@ -15,10 +16,13 @@ from .._once.work import LeaseLost, Work
 from . import streams
 from .conf import database
 from .database import DjangoDatabase, records
+from .isolation import read_defeats_locks
 from .late_begin import LateBegin
-from .users import user_id_of
+from .users import unload_session_user, user_database, user_id_of
 
 WRITES = ("INSERT", "UPDATE", "DELETE")
+READ_OR_LOCK = re.compile(r"\b(SELECT|UPDATE|DELETE|REPLACE|CALL)\b", re.IGNORECASE)
+"""Finds the MySQL statements that can read or lock an existing row."""
 SESSIONS = "django_session"
 """Django's session table. A write to it doesn't show that the view has done its work."""
 
@@ -28,12 +32,17 @@ class DjangoWork(Work):
     has_reached_view = False
     """Whether the request has passed the decorators above ``@once``."""
 
-    def start(self, *, uses_transaction: bool) -> None:
+    def start(self, *, request: HttpRequest, uses_transaction: bool, reloads_user: bool) -> None:
         """Waits for the lead. Afterwards the view may run, unless ``early_response`` is set."""
         self.wait_for_lead()
         if self.early_response is None:
             self.transaction = view = ViewTransaction(self)
             try:
+                is_lazy = reloads_user and unload_session_user(request)
+                if is_lazy and uses_transaction and read_defeats_locks(connections[database()]):
+                    # The view may have to use this copy, which is loaded within the lock but before the transaction.
+                    user_id_of(request.user)
+                    unload_session_user(request, view.may_load_user)
                 view.start(uses_transaction)
             except BaseException as error:
                 self.fail(error)
@@ -79,6 +88,7 @@ class ViewTransaction:
         self._wrappers: Tuple[Any, ...] = ()
         # Whether the `atomic` block of ATOMIC_REQUESTS, which is nested in this transaction, was rolled back.
         self._inner_block_rolled_back = False
+        self._has_read_or_locked = False
 
     def start(self, uses_transaction: bool) -> None:
         connection = connections[database()]
@@ -97,6 +107,17 @@ class ViewTransaction:
         return self._atomic is not None and (
             self._inner_block_rolled_back or transaction.get_rollback(using=database())
         )
+
+    def may_load_user(self) -> bool:
+        """Returns False if loading the user now would start MySQL's snapshot before the view has locked a row.
+
+        After a lock, the view needs the user as the previous holder has left it. After a read, the snapshot exists.
+        """
+        connection = connections[database()]
+        is_innermost_block = connection.in_atomic_block and not connection.savepoint_ids
+        if self._has_read_or_locked or not is_innermost_block:
+            return True
+        return (user_database() or DEFAULT_DB_ALIAS) != database()
 
     def end(self, *, rolls_back: bool, is_streaming: bool = False) -> None:
         error: Optional[BaseException] = self._work.error
@@ -127,12 +148,14 @@ class ViewTransaction:
             )
 
     def _wrap(self, *wrappers: Any) -> None:
-        """Installs ``_track_writes`` so that it sees each of the view's statements before ``wrappers`` do."""
-        self._wrappers = (self._track_writes, *wrappers)
+        """Installs ``_track_statement`` so that it sees each of the view's statements before ``wrappers`` do."""
+        self._wrappers = (self._track_statement, *wrappers)
         connections[database()].execute_wrappers.extend(self._wrappers)
 
-    def _track_writes(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
+    def _track_statement(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
         text = sql if isinstance(sql, str) else ""  # Drivers also accept their own query types.
+        if not self._has_read_or_locked and context["connection"].vendor == "mysql":
+            self._has_read_or_locked = READ_OR_LOCK.search(text) is not None
         if text.startswith("SAVEPOINT "):
             self._savepoints[text.split()[-1]] = self.has_written
         elif text.startswith("ROLLBACK TO SAVEPOINT "):
