@@ -1,0 +1,81 @@
+"""The cells whose safety depends on onceflight. A new lost cell needs a row in the upgrade guide."""
+
+from typing import List, NamedTuple
+
+
+class Cause(NamedTuple):
+    description: str
+    manual: str
+    patterns: List[str]
+
+
+LOST = [
+    Cause(
+        "SQLite's transaction begins with the first write, so it doesn't protect earlier reads.",
+        "docs/reference/once.md#with-sqlite",
+        [
+            "sqlite deferred * * locked_counter,atomic_count,lock_count,user_lock_count,query_lock_count",
+            "sqlite deferred autocommit lazy atomic_coin,lock_coin",
+            "sqlite deferred atomic-requests * mutex_count,plain_lock_count",
+            "sqlite deferred atomic-requests lazy,required,token atomic_coin,lock_coin,mutex_coin",
+            "sqlite deferred atomic-requests lazy,required,token plain_coin,plain_lock_coin",
+        ],
+    ),
+    Cause(
+        "The view releases its own lock before its rows commit.",
+        "docs/reference/once.md#transactions",
+        [
+            "sqlite deferred autocommit * mutex_count",
+            "sqlite * autocommit lazy mutex_coin",
+            "postgresql rc,rr autocommit * mutex_count",
+            "postgresql rc autocommit lazy mutex_coin",
+            "mysql rc,rr,server-rc,server-rr,rr-snapshot autocommit * mutex_count",
+            "mysql rc,rr,server-rc,server-rr autocommit lazy mutex_coin",
+        ],
+    ),
+    Cause(
+        "The view's earlier query starts the snapshot before the lock.",
+        "docs/reference/once.md#with-django",
+        ["mysql rr,server-rr,rr-snapshot autocommit * query_lock_count"],
+    ),
+    Cause(
+        "Loading the user protects its row, but starts the snapshot before the lock.",
+        "docs/reference/once.md#in-django",
+        [
+            "postgresql rr autocommit required,token lock_table",
+            "mysql rr-snapshot autocommit required,token lock_count",
+            "mysql rr-snapshot autocommit lazy,required,token user_lock_count,write_user_lock_count",
+        ],
+    ),
+    Cause(
+        "The view's own block is a savepoint, which cannot change the isolation level.",
+        "docs/reference/once.md#with-django",
+        ["postgresql rc,rr autocommit * set_level"],
+    ),
+]
+"""These cells are safe only without onceflight."""
+
+GAINED = [
+    Cause(
+        "The transaction of @once holds a row lock that the view takes outside a block.",
+        "docs/reference/once.md#with-django",
+        [
+            "postgresql,mysql rc,ser,server-rc,server-ser autocommit * plain_lock_count",
+            "mysql rr,server-rr autocommit * plain_lock_count",
+            "mysql rr-snapshot autocommit lazy,middleware plain_lock_count",
+            "postgresql,mysql * autocommit lazy plain_lock_coin",
+        ],
+    ),
+    Cause(
+        "The transaction of @once protects the row of a user that is loaded outside a block.",
+        "docs/reference/once.md#in-django",
+        [
+            "postgresql rr,ser autocommit required,token atomic_coin,lock_coin,mutex_coin,plain_lock_coin",
+            "postgresql rr,ser autocommit lazy,required,token plain_coin",
+            "mysql ser,server-ser,rr-snapshot autocommit required,token atomic_coin,lock_coin,mutex_coin",
+            "mysql ser,server-ser,rr-snapshot autocommit required,token plain_lock_coin",
+            "mysql ser,server-ser,rr-snapshot autocommit lazy,required,token plain_coin",
+        ],
+    ),
+]
+"""These cells are safe only with onceflight. Applications may rely on that, so none may be removed."""
