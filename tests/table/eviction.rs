@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use onceflight::{Builder, DedupTable, Role};
+use test_support::random::Random;
 
 use crate::logs;
 use crate::support::*;
@@ -84,16 +85,17 @@ fn small_cache_keeps_recent_results_beside_popular_ones() {
     const WARM_UP: u64 = 3_000;
     const REVISITS: u64 = 1_000;
     const ORDERS_PER_REVISIT: u64 = 10;
-    const DELAY: u64 = 75;
+    const DELAY: u64 = 100;
 
     let table = builder(PRODUCTS.into()).evict_by_popularity().build();
     let is_miss = |key: String| table.run(&key, || 0).unwrap().role == Role::Led;
-    // The multiples of an irrational number are evenly distributed modulo 1.
-    let mut exponents = (0..).map(|step| (f64::from(step) * std::f64::consts::SQRT_2).fract());
+    let mut random = Random(1);
     let mut misses = 0;
     for order in 0..WARM_UP + REVISITS * ORDERS_PER_REVISIT {
         assert!(is_miss(format!("order {order}")));
-        for exponent in exponents.by_ref().take(3) {
+        for _ in 0..3 {
+            let numerator = u32::try_from(random.below(u32::MAX.into())).unwrap();
+            let exponent = f64::from(numerator) / f64::from(u32::MAX);
             is_miss(format!("product {:.0}", f64::from(PRODUCTS).powf(exponent)));
         }
         if order >= WARM_UP && order % ORDERS_PER_REVISIT == 0 {
