@@ -14,6 +14,6 @@ if ! printf '%s\n' "$version" "$installed" | sort --version-sort --check=quiet; 
     # nextest mostly waits for tests, so an optimised build would cost minutes and save nothing.
     CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false \
         env -u CARGO_TARGET_DIR -u RUSTC_WORKSPACE_WRAPPER \
-        cargo install --locked --debug --no-default-features --root "$prefix" "cargo-nextest@$version"
+        cargo install --force --locked --debug --no-default-features --root "$prefix" "cargo-nextest@$version"
 fi
 exec cargo-nextest nextest "$@"
