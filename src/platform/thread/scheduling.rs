@@ -99,6 +99,7 @@ mod system {
 
 #[cfg(all(test, target_os = "linux", not(onceflight_shuttle)))]
 mod tests {
+    use std::io::Write;
     use std::process::Command;
     use std::sync::mpsc;
     use std::{fs, thread};
@@ -163,7 +164,9 @@ mod tests {
                 let all_cpus = current().cpus;
                 pin_to_one_cpu();
                 if !apply(&format!("chrt {policy} -p 1")) {
-                    return eprintln!("skipped: a real-time policy needs CAP_SYS_NICE");
+                    // The test harness captures `eprintln`.
+                    let notice = "real-time policies SKIPPED: they need CAP_SYS_NICE";
+                    return writeln!(io::stderr(), "{notice}").unwrap();
                 }
                 let before = current();
                 let started = of_library_thread();
