@@ -23,7 +23,7 @@ trap 'rm -rf "$venv"' EXIT
 "$venv/bin/pip" install -q --disable-pip-version-check --constraint ffi-tests/python/constraints.txt \
     pytest aiosqlite django fastapi flask httpx httpx2 'sqlalchemy[asyncio]'
 
-(($#)) || set -- aio annotations cache copies dedupe default_key durations event_log fast_arguments fast_path \
+(($#)) || set -- aio annotations cache copies dedupe default_key durations event_log event_pump fast_arguments fast_path \
     foreground_generators generators locks nothing_happened process refresh refresh_arguments run run_many sessions \
     settling snapshots sqlite_wal stale store store_aio table typed_json unshareable_results waits
 status=0
