@@ -70,7 +70,8 @@ def load(folder: Path) -> list[Scenario]:
 def parse(source: str, text: str) -> list[Scenario]:
     scenarios: list[Scenario] = []
     for number, raw_line in enumerate(text.splitlines(), 1):
-        line = " ".join(raw_line.partition("#")[0].split())
+        # Within a word, such as a link to a heading, `#` starts no comment.
+        line = " ".join(re.sub(r"(^|\s)#.*", "", raw_line).split())
         try:
             if line.startswith("scenario "):
                 scenarios.append(Scenario(f"{source}: {line.removeprefix('scenario ')}"))
