@@ -291,6 +291,21 @@ class Limits(unittest.TestCase):
                 self.assertIn("field", snapshot([argument]))
                 self.assertNotIn("large text", snapshot([argument]))
 
+    def test_object_with_slots_and_a_cached_property_has_no_snapshot(self):
+        class Query:
+            __slots__ = ("__dict__", "text")
+
+            def __eq__(self, other):
+                return self.text == other.text
+
+            @functools.cached_property
+            def rows(self):
+                return "large text"
+
+        query = Query()
+        query.text = query.rows[:1]
+        self.assertIsNone(snapshot([query]))
+
     def test_earlier_run_of_a_script_is_freed(self):
         load = numbering()
 
