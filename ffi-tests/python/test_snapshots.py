@@ -51,6 +51,17 @@ class Report(metaclass=Meta): ...
 """
 
 
+class SlottedQuery:
+    __slots__ = ("__dict__", "text")
+
+    def __eq__(self, other):
+        return self.text == other.text
+
+    @functools.cached_property
+    def rows(self):
+        return "large text"
+
+
 def numbering(**options):
     """Returns a decorated function that takes any arguments and numbers its executions."""
     numbers = itertools.count(1)
@@ -292,17 +303,7 @@ class Limits(unittest.TestCase):
                 self.assertNotIn("large text", snapshot([argument]))
 
     def test_object_with_slots_and_a_cached_property_has_no_snapshot(self):
-        class Query:
-            __slots__ = ("__dict__", "text")
-
-            def __eq__(self, other):
-                return self.text == other.text
-
-            @functools.cached_property
-            def rows(self):
-                return "large text"
-
-        query = Query()
+        query = SlottedQuery()
         query.text = query.rows[:1]
         self.assertIsNone(snapshot([query]))
 
