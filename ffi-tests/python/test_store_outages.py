@@ -19,7 +19,7 @@ from onceflight.wsgi import Idempotency
 from stores import LOCKER
 from support import PATIENCE, Thread, python, until_waiting
 
-OPTIONS = {"lease": 3600, "store_timeout": 0.5, "open_timeout": PATIENCE}
+OPTIONS = {"lease": 3600, "store_timeout": 1, "open_timeout": PATIENCE}
 
 # The library stores any failed completion after a minute, so a wait must be shorter to show that it was handed over.
 TIMEOUT = 45
@@ -94,16 +94,17 @@ def error_of_block(table, is_async, action, raised):
     return caught.value
 
 
-def test_failed_cancel_is_finished_and_can_be_repeated(store, table, other):
-    lead = table.begin("k", same_thread=True)
+@pytest.mark.parametrize("release", [Lead.cancel, Lead.decline])
+def test_failed_release_is_finished_and_can_be_repeated(store, table, other, release):
+    lead = retried(lambda: table.begin("k", same_thread=True))
     store.fail()
     with pytest.raises(StoreFailed):
-        lead.cancel()
+        release(lead)
     store.recover()
     successor = other.begin("k", timeout=TIMEOUT)
     with pytest.raises(TimeoutError):  # This thread no longer leads, so its wait is no deadlock.
         retried(lambda: table.begin("k", timeout=0.2))
-    retried(lead.cancel)
+    retried(lambda: release(lead))
     assert lead.settled
     successor.complete()
 

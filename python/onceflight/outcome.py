@@ -398,7 +398,7 @@ class Lead:
 
     def _settle(self, name: str, *arguments: Any) -> None:
         code = self._call(name, *arguments)
-        if code == StoreFailed.code and name.startswith(("cancel", "abandon")):
+        if code == StoreFailed.code and name.startswith(("cancel", "decline", "abandon")):
             self._handed_over()
         self._settled(code, name.startswith("complete"))
 

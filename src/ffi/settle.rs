@@ -143,8 +143,8 @@ pub unsafe extern "C" fn onceflight_complete_oversized(
 /// If your deadline has ended the work, call onceflight_abandon or onceflight_fail_with instead,
 /// because the first follower may have no time left either.
 ///
-/// @retval ONCEFLIGHT_E_STORE The library finishes the cancellation later. You need not repeat the
-/// call, but it succeeds once the store is back.
+/// @retval ONCEFLIGHT_E_STORE The lead is over, and the library releases the key later. You need
+/// not repeat the call, but it succeeds once the store is back.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_cancel(
     table: *const onceflight_table,
