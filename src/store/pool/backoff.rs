@@ -45,8 +45,9 @@ impl Backoff {
         }
     }
 
-    pub(super) fn reset(&mut self) {
-        self.refusals = None;
+    /// Ends the series of refusals, and returns whether there was one.
+    pub(super) fn reset(&mut self) -> bool {
+        self.refusals.take().is_some()
     }
 
     /// Returns the delay before jitter.

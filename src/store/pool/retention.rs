@@ -5,7 +5,8 @@
 //! therefore *retains* one connection beyond its time slice and its idle timeout.
 //!
 //! The connection that filled the server is never retained. Otherwise leaders could occupy the
-//! whole server, and no other process could even wait for their results.
+//! whole server, and no other process could even wait for their results. All remaining leaders may
+//! depend on that one connection, so a pool that had to wait for it closes it as soon as it is idle.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,10 @@ use crate::store::hold::{ConnectionHold, HoldCount};
 
 /// How often the timer checks whether a retained connection is still needed.
 pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The idle timeout of a server's last connection while processes compete for it. The timeout only
+/// covers the gap between the requests of one call.
+pub(super) const CONTENDED_IDLE: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 pub(super) struct Retention {
@@ -85,6 +90,6 @@ impl Retention {
     }
 }
 
-fn is_retainable(connection: &impl Poolable) -> bool {
+pub(super) fn is_retainable(connection: &impl Poolable) -> bool {
     connection.spare_capacity().is_none_or(|spare_capacity| spare_capacity > 0)
 }
