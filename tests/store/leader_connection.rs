@@ -60,6 +60,7 @@ fn leader_completes_although_the_server_refuses_connections() {
     let table = builder().open(&server.url()).unwrap();
     let Ok(Begin::Lead(lead)) = table.begin("job") else { panic!("the key is new") };
     outlast_time_slice(&server.url());
+    let _other_client = server.operator();
     let () = server.query("CONFIG SET maxclients 1");
     lead.renew(LONG).expect("the leader should still have its connection");
     lead.complete(done()).expect("the renewal should not close the connection");
