@@ -102,7 +102,8 @@ ready_or_exited() {
     running || return 0
     case $name in
     postgres) "$postgres/pg_isready" -q -h "$dir" -p "$port" -U postgres ;;
-    mysql) timeout 5 mariadb --no-defaults --socket="$dir/$name.socket" --user=root -e 'CREATE DATABASE IF NOT EXISTS onceflight' ;;
+    # Since version 11.4, the client rejects a server without TLS, or with a certificate that it cannot verify.
+    mysql) timeout 5 mariadb --no-defaults --skip-ssl --socket="$dir/$name.socket" --user=root -e 'CREATE DATABASE IF NOT EXISTS onceflight' ;;
     redis*) redis_replies "process_id:$pid" info server && redis_replies PONG ping && joined ;;
     memcached*)
         exec 3<>"/dev/tcp/127.0.0.1/$port" && printf 'stats\r\n' >&3 && read -r -t 2 line <&3 &&
