@@ -9,6 +9,12 @@ mutate lead-holds-no-connection refresh_keeps_a_connection src/idempotency/claim
     's/lead\.connection = .*;//'
 mutate claim-holds-no-connection wrapper_keeps_the_connection_of_a_slow_claim src/idempotency/claim/attempt/query.rs \
     's/let _connection = .*;//'
+mutate batch-holds-no-connection batch_keeps_a_connection src/idempotency/claim/attempt/batch.rs \
+    's/shared\.store\.hold_connection\(&request\.key\)/None/'
+
+# The command.
+mutate command-holds-no-connection command_keeps_a_connection src/bin/onceflight/run/wait.rs \
+    's/_connection: store\.hold_connection\(key\)/_connection: None/'
 
 # The pool.
 mutate timer-closes-the-held-connection batch_keeps_a_connection src/store/pool.rs \

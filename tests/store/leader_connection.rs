@@ -70,7 +70,7 @@ fn leader_completes_although_the_server_refuses_connections() {
 fn batch_keeps_a_connection() {
     let server = limited_redis();
     let link = Link::to(&server.url());
-    let table = builder().open(&link.url).unwrap();
+    let table = builder().over(SlowClaims::through(&link)).unwrap();
     for outcome in table.run_many(["first", "second"], |keys| vec![link.work(); keys.len()]) {
         outcome.unwrap();
     }
@@ -108,6 +108,28 @@ fn wrapper_keeps_the_connection_of_a_slow_claim() {
     let table = builder().over(SlowClaims::through(&link)).unwrap();
     table.run("job", || link.work()).unwrap();
     link.wait_until_closed();
+}
+
+#[cfg(all(feature = "cli", unix))]
+#[test]
+fn command_keeps_a_connection() {
+    let server = limited_redis();
+    let link = Link::to(&server.url());
+    let directory = test_support::temp_dir();
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_onceflight"))
+        .args(["run", "--store", &link.url, "--key", "job", "--lease", "1h", "--", "sh", "-c"])
+        .arg("touch running; while [ -e running ]; do sleep 0.1; done")
+        .current_dir(directory.path())
+        .env("XDG_STATE_HOME", directory.path())
+        .spawn()
+        .unwrap();
+    let running = directory.path().join("running");
+    wait_until("the job to start", || running.exists());
+    outlast_time_slice(&server.url());
+    let connections = link.proxies[0].connections();
+    std::fs::remove_file(running).unwrap();
+    assert!(command.wait().unwrap().success());
+    assert_ne!(connections, 0, "the leader has closed its last connection");
 }
 
 fn assert_leader_keeps_a_connection(url: &str) {
@@ -214,6 +236,16 @@ impl Store for SlowClaims {
         deadline: Instant,
     ) -> Result<Claimed, Error> {
         let claimed = self.store.claim(key, claim, deadline);
+        outlast_time_slice(&self.direct_url);
+        claimed
+    }
+
+    fn claim_many(
+        &self,
+        claims: &[(&RecordKey, Claim<'_>)],
+        deadline: Instant,
+    ) -> Result<Vec<Option<Claimed>>, Error> {
+        let claimed = self.store.claim_many(claims, deadline);
         outlast_time_slice(&self.direct_url);
         claimed
     }

@@ -224,6 +224,8 @@ impl Waiter<'_> {
         let time = self
             .unavailable_since
             .map_or(time, |outage| outage.elapsed().clamp(time, STORE_TIMEOUT * 12));
+        // Without a hold, the connection could close before a granted lead has its own.
+        let _connection = store.hold_connection(key);
         let claimed = store.claim(key, &claim, self.deadline(time))?;
         let was_unavailable = self.unavailable_since.take().is_some();
         if was_unavailable {
@@ -295,7 +297,12 @@ impl Waiter<'_> {
             let last = last.or(self.run.take());
             notify(format_args!("taking over: {} has no result", describe_run(last.as_ref())));
         }
-        Ok(Step::Lead(LeadGrant { held, is_takeover: grant.taken_over, replaced }))
+        Ok(Step::Lead(LeadGrant {
+            held,
+            is_takeover: grant.taken_over,
+            replaced,
+            _connection: store.hold_connection(key),
+        }))
     }
 
     /// Returns whether the leader of the followed run might still be alive, and still has time to
