@@ -16,8 +16,8 @@ const MAX_DELAY: Duration = Duration::from_millis(333);
 
 /// The delay is the duration of the refusals divided by this number.
 const DIVISOR: u32 = 32;
-/// The divisor while a hold exists. A leader backs off more slowly, so that it gets a free
-/// connection before the processes that have no lease to lose.
+/// The divisor while a hold exists. Leaders and claims back off more slowly than background work,
+/// because a missed turn would lose a lease or fail a call.
 const HELD_DIVISOR: u32 = 256;
 
 /// A refusal after a pause of this length starts a new series. The pause is longer than the

@@ -7,6 +7,7 @@
 //! The connection that filled the server is never retained. Otherwise leaders could occupy the
 //! whole server, and no other process could even wait for their results. All remaining leaders may
 //! depend on that one connection, so a pool that had to wait for it closes it as soon as it is idle.
+//! A pool cannot recognise that connection if the server does not report its capacity.
 
 use std::sync::Arc;
 use std::time::Duration;
