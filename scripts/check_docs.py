@@ -239,7 +239,8 @@ def missing_files() -> Iterator[str]:
 
 def broken_citations() -> Iterator[str]:
     """A test that expects a deliberate difference links to the section that documents it."""
-    for source in [ROOT / "tests/http/conformance/differences.py", *ROOT.glob("tests/contract/scenarios/*.txt")]:
+    lists = [ROOT / "tests/http/conformance/differences.py", ROOT / "ffi-tests/python/django_races/differences.py"]
+    for source in [*lists, *ROOT.glob("tests/contract/scenarios/*.txt")]:
         text = source.read_text(encoding="utf-8")
         for found in CITATION.finditer(text):
             page = ROOT / found[1]
