@@ -232,9 +232,12 @@ fn async_follower_gets_its_response_while_other_claims_hang() {
     let lead = one.begin("k").lead();
     let (sender, receiver) = mpsc::channel();
     thread::scope(|scope| {
-        let one = &one;
-        scope.spawn(move || sender.send(pollster::block_on(one.request("k").begin_async())));
-        wait_for_followers(one, 1);
+        // A follower is counted before its first step is queued for a worker. Polling it here
+        // queues that step ahead of the claims, which will occupy every worker.
+        let mut follower = Box::pin(one.request("k").begin_async());
+        assert!(follower.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        scope.spawn(move || sender.send(pollster::block_on(follower)));
+        wait_for_followers(&one, 1);
         let hung = Arc::new(Gate::default());
         one.flaky.every(Operation::Claim, Fault::DelayRequest(Arc::clone(&hung)));
         let mut others = array::from_fn::<_, WORKERS, _>(|number| {
