@@ -1,5 +1,5 @@
-//! The hit ratio of a full table, which compares the eviction policies: on a Zipf workload, and on
-//! recorded traces.
+//! The hit ratio of a full table, which compares the eviction policies: on synthetic workloads, and
+//! on recorded traces.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -43,6 +43,32 @@ pub fn zipf(plan: &Plan, report: &mut Report) {
             hit_percent(&*cache, counted)
         });
     }
+}
+
+/// Each order has a new key, and some are requested again a little later. Only these revisits are
+/// counted, because the requests for popular products would hide their misses.
+pub fn revisits(plan: &Plan, report: &mut Report) {
+    const CAPACITY: usize = 1_000;
+    const PRODUCTS_PER_ORDER: usize = 3;
+    const ORDERS_PER_REVISIT: usize = 10;
+    const DELAY: usize = 75;
+
+    let orders = if plan.quick { 4_000 } else { 40_000 };
+    let products: Vec<Short> = Zipf::new(CAPACITY, EXPONENT).keys(PRODUCTS_PER_ORDER * orders, 8);
+    let key_of = |order: usize| Short::nth((CAPACITY + order) as u64);
+    let title = format!("hit ratio of results that are {DELAY} orders old, capacity {CAPACITY}");
+    measure_and_report(report, "hit-ratio-revisits", &title, CAPACITY, |contestant| {
+        let cache = (bounded_entries(CAPACITY)[contestant].make)();
+        let mut revisits = Vec::new();
+        for (order, products) in products.chunks(PRODUCTS_PER_ORDER).enumerate() {
+            hit_percent(&*cache, &[key_of(order)]);
+            hit_percent(&*cache, products);
+            if order > 2 * CAPACITY && order % ORDERS_PER_REVISIT == 0 {
+                revisits.push(hit_percent(&*cache, &[key_of(order - DELAY)]));
+            }
+        }
+        revisits.iter().sum::<f64>() / revisits.len() as f64
+    });
 }
 
 /// Reports the mean hit ratio over the traces of `--traces`, each with two capacities.

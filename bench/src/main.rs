@@ -6,6 +6,7 @@ mod cache_misses;
 mod calls;
 mod contestant;
 mod cycle;
+mod delay;
 mod eviction;
 mod executor;
 mod expiry;
@@ -59,12 +60,14 @@ Measures onceflight and its peers in interleaved rounds. The benchmarks are:
   zipf          replays of a million cached results, with Zipf-distributed keys
   size          replays through the C ABI, by the size of the response
   hit-ratio     the hit ratio of a full table, with Zipf-distributed keys
+  revisits      the hit ratio of recent results in a small table that also has popular ones
   traces        the hit ratio of a full table, on the traces of --traces
   full-miss     misses in a full table, each of which evicts a result
   stale-hit     replays of fresh results, with and without stale_for
   hot-key       replays of a single key on two threads
   bursts        the slowest bursts of hits on a single key while the cores are busy
   wake          the time from complete until the last of 64 or 512 followers wakes
+  delay         the time from the end of the work until a follower returns, on idle and busy cores
   load          throughput of 64 threads with Zipf-distributed keys and 50 us of work
   memory        heap bytes per cached result and per key in flight
   rss           resident bytes per cached result
@@ -102,12 +105,14 @@ const BENCHMARKS: &[(&str, Benchmark)] = &[
     ("zipf", replay::zipf),
     ("size", replay::size),
     ("hit-ratio", hit_ratio::zipf),
+    ("revisits", hit_ratio::revisits),
     ("traces", hit_ratio::traces),
     ("full-miss", full_table::run),
     ("stale-hit", replay::with_stale_for),
     ("hot-key", replay::single_key),
     ("bursts", bursts::run),
     ("wake", wake::run),
+    ("delay", delay::run),
     ("load", load::run),
     ("memory", memory::run),
     ("rss", memory::rss),

@@ -18,6 +18,10 @@ use crate::rounds::{self, Sample};
 /// Followers need little stack, and thousands of default stacks would distort the measurement.
 const STACK: usize = 128 << 10;
 
+/// The indices of a sample's figures.
+const LATENCY: usize = 0;
+const SWITCHES: usize = 1;
+
 pub fn run(plan: &Plan, report: &mut Report) {
     let entries = entries();
     for followers in [64, 512, 4096] {
@@ -37,15 +41,17 @@ pub fn run(plan: &Plan, report: &mut Report) {
             unit: "us",
             threads: followers,
             n: followers as u64,
-            figure: 0,
+            figure: LATENCY,
             against: &["quick_cache", "futex"],
         };
         report.table(&rounds, &table);
         let title = format!("voluntary context switches per follower, {followers} followers");
         let against = &["futex"];
         let (benchmark, unit) = ("wake-switches", "switches");
-        report
-            .table(&rounds, &Table { benchmark, title: &title, unit, figure: 1, against, ..table });
+        report.table(
+            &rounds,
+            &Table { benchmark, title: &title, unit, figure: SWITCHES, against, ..table },
+        );
     }
 }
 
@@ -67,7 +73,7 @@ fn wake(entry: &Entry<Short>, followers: usize, flights: usize) -> Sample {
     let all: Vec<Sample> = (0..flights).map(|_| flight(entry, followers)).collect();
     let figure = |at: usize| rounds::median(all.iter().map(|sample| sample.figures[at]).collect());
     Sample {
-        figures: vec![figure(0), figure(1)],
+        figures: vec![figure(LATENCY), figure(SWITCHES)],
         noise: all.iter().map(|sample| sample.noise).fold(0.0, f64::max),
     }
 }

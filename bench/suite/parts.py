@@ -32,8 +32,9 @@ class Part(NamedTuple):
 # can repeat its noisy rounds.
 PARTS = {
     "stampede": Part(120, "stampede"),
-    "capacity": Part(120, "memory"),
-    "cache": Part(360, "hit-ratio full-miss stale-hit hot-key bursts traces"),
+    "delay": Part(60, "delay"),
+    "capacity": Part(60, "memory"),
+    "cache": Part(360, "hit-ratio revisits full-miss stale-hit hot-key bursts traces"),
     "rust": Part(150, "cycle threads replay wake"),
     "calls": Part(45, "calls"),
     "native": Part(150),
