@@ -368,7 +368,7 @@ class MysqlSnapshots:
 
     def test_reading_the_user_starts_no_snapshot(self):
         def handle(request):
-            self.assertEqual(request.user.username, "ada")
+            self.assertEqual(request.user.last_name, "spent")
             on_another_connection(lambda: Group.objects.create(name="late"))
             return Group.objects.count()
 
@@ -384,10 +384,45 @@ class MysqlSnapshots:
             "SELECT count(*) FROM auth_group",
             "update auth_group set name = name",
             "DELETE FROM auth_group",
+            "INSERT INTO auth_group (name) VALUES ('lock')",
             "INSERT INTO auth_group (name) VALUES ('staff') ON DUPLICATE KEY UPDATE name = name",
         ):
             with self.subTest(statement):
                 self.assertEqual(self.post(handle).content, b"spent")
+
+    def test_reading_the_user_keeps_an_earlier_snapshot_and_lock(self):
+        def handle(request):
+            Group.objects.select_for_update().get(pk=group.pk)
+            Group.objects.count()
+            self.assertEqual(request.user.username, "ada")
+            on_another_connection(lambda: Group.objects.create(name="late"))
+            with self.assertRaises(OperationalError):
+                on_another_connection(lambda: query("SELECT * FROM auth_group FOR UPDATE NOWAIT"))
+            return Group.objects.count()
+
+        group = Group.objects.create(name="early")
+        self.assertEqual(self.post(handle).content, b"1")
+
+    def test_the_user_shows_a_procedures_write(self):
+        def handle(request):
+            with connection.cursor() as cursor:
+                cursor.callproc("refund")  # Django's execute wrappers don't see this call.
+            return request.user.last_name
+
+        query("CREATE PROCEDURE refund() UPDATE auth_user SET last_name = 'refunded'")
+        self.addCleanup(query, "DROP PROCEDURE refund")
+        self.assertEqual(self.post(handle).content, b"refunded")
+        self.assertEqual(User.objects.get().last_name, "refunded")
+
+    def test_a_backends_write_commits(self):
+        def get_user(backend, user_id):
+            user = User.objects.get(pk=user_id)
+            user.visit = Group.objects.create(name=uuid.uuid4().hex)
+            return user
+
+        with mock.patch.object(ModelBackend, "get_user", get_user):
+            response = self.post(lambda request: request.user.visit.name)
+        self.assertTrue(Group.objects.filter(name=response.content.decode()).exists())
 
     def test_the_user_is_loaded_again_in_the_views_own_block(self):
         self.assertEqual(self.post(transaction.atomic(lambda request: request.user.last_name)).content, b"spent")

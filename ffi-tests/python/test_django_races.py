@@ -18,7 +18,8 @@ QUICK_PATTERNS = [
     "postgresql rc autocommit lazy lock_coin,mutex_count,set_level",
     "postgresql rr autocommit required,token plain_coin,lock_table",
     "mysql rr,rr-snapshot autocommit required,token lock_count,plain_coin",
-    "mysql rr autocommit lazy query_lock_count,write_user_lock_count,lock_coin,plain_lock_coin,lock_option",
+    "mysql rr autocommit lazy query_lock_count,user_lock_count,write_user_lock_count",
+    "mysql rr autocommit lazy lock_coin,plain_lock_coin,lock_option",
     "mysql rr atomic-requests lazy plain_lock_coin",
     "mysql server-rr,server-ser autocommit required lock_count,plain_coin",
 ]

@@ -48,6 +48,11 @@ LOST = [
         ],
     ),
     Cause(
+        "A write may be the view's lock, so the user is loaded after it, which starts the snapshot.",
+        "docs/reference/once.md#in-django",
+        ["mysql rr,server-rr autocommit lazy write_user_lock_count"],
+    ),
+    Cause(
         "The view's own block is a savepoint, which cannot change the isolation level.",
         "docs/reference/once.md#with-django",
         ["postgresql rc,rr autocommit * set_level"],

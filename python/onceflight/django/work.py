@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
-from typing import Any, Dict, Optional, Tuple
+from contextlib import contextmanager
+from typing import Any, Dict, Iterator, Optional, Tuple
 
-from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, transaction
+from django.db import DatabaseError, connections, transaction
 from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
@@ -18,11 +18,9 @@ from .conf import database
 from .database import DjangoDatabase, records
 from .isolation import read_defeats_locks
 from .late_begin import LateBegin
-from .users import unload_session_user, user_database, user_id_of
+from .users import unload_session_user, user_id_of
 
 WRITES = ("INSERT", "UPDATE", "DELETE")
-READ_OR_LOCK = re.compile(r"\b(SELECT|UPDATE|DELETE|REPLACE|CALL)\b", re.IGNORECASE)
-"""Finds the MySQL statements that can read or lock an existing row."""
 SESSIONS = "django_session"
 """Django's session table. A write to it doesn't show that the view has done its work."""
 
@@ -32,22 +30,22 @@ class DjangoWork(Work):
     has_reached_view = False
     """Whether the request has passed the decorators above ``@once``."""
 
-    def start(self, *, request: HttpRequest, uses_transaction: bool, reloads_user: bool) -> None:
+    def start(self, *, uses_transaction: bool) -> None:
         """Waits for the lead. Afterwards the view may run, unless ``early_response`` is set."""
         self.wait_for_lead()
         if self.early_response is None:
             self.transaction = view = ViewTransaction(self)
             try:
-                is_lazy = reloads_user and unload_session_user(request)
-                if is_lazy and uses_transaction and read_defeats_locks(connections[database()]):
-                    # The view may have to use this copy, which is loaded within the lock but before the transaction.
-                    user_id_of(request.user)
-                    unload_session_user(request, view.may_load_user)
                 view.start(uses_transaction)
             except BaseException as error:
                 self.fail(error)
                 raise
             self.enter()
+
+    def unload_user(self, request: HttpRequest) -> None:
+        """Lets the view load the session's user again, within its transaction and lock."""
+        assert isinstance(self.transaction, ViewTransaction), "only a request that runs its view has a transaction"
+        unload_session_user(request, self.transaction.without_snapshot)
 
     def reach_view(self, request: HttpRequest) -> None:
         """Records that the request has passed the decorators above ``@once``, which may have set its user."""
@@ -88,7 +86,6 @@ class ViewTransaction:
         self._wrappers: Tuple[Any, ...] = ()
         # Whether the `atomic` block of ATOMIC_REQUESTS, which is nested in this transaction, was rolled back.
         self._inner_block_rolled_back = False
-        self._has_read_or_locked = False
 
     def start(self, uses_transaction: bool) -> None:
         connection = connections[database()]
@@ -108,16 +105,21 @@ class ViewTransaction:
             self._inner_block_rolled_back or transaction.get_rollback(using=database())
         )
 
-    def may_load_user(self) -> bool:
-        """Returns False if loading the user now would start MySQL's snapshot before the view has locked a row.
+    @contextmanager
+    def without_snapshot(self) -> Iterator[None]:
+        """Keeps the block's queries from starting MySQL's snapshot, which would defeat a row lock that follows.
 
-        After a lock, the view needs the user as the previous holder has left it. After a read, the snapshot exists.
+        A rollback to a savepoint discards the snapshot if the transaction had not used a table before that savepoint.
+        Otherwise it has no effect, so the view's earlier locks and writes remain.
         """
         connection = connections[database()]
-        is_innermost_block = connection.in_atomic_block and not connection.savepoint_ids
-        if self._has_read_or_locked or not is_innermost_block:
-            return True
-        return (user_database() or DEFAULT_DB_ALIAS) != database()
+        if self._atomic is None or self.has_written or not read_defeats_locks(connection):
+            yield
+            return
+        savepoint = connection.savepoint()
+        yield
+        if not self.has_written:  # An authentication backend may have written a row.
+            connection.savepoint_rollback(savepoint)
 
     def end(self, *, rolls_back: bool, is_streaming: bool = False) -> None:
         error: Optional[BaseException] = self._work.error
@@ -148,14 +150,12 @@ class ViewTransaction:
             )
 
     def _wrap(self, *wrappers: Any) -> None:
-        """Installs ``_track_statement`` so that it sees each of the view's statements before ``wrappers`` do."""
-        self._wrappers = (self._track_statement, *wrappers)
+        """Installs ``_track_writes`` so that it sees each of the view's statements before ``wrappers`` do."""
+        self._wrappers = (self._track_writes, *wrappers)
         connections[database()].execute_wrappers.extend(self._wrappers)
 
-    def _track_statement(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
+    def _track_writes(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
         text = sql if isinstance(sql, str) else ""  # Drivers also accept their own query types.
-        if not self._has_read_or_locked and context["connection"].vendor == "mysql":
-            self._has_read_or_locked = READ_OR_LOCK.search(text) is not None
         if text.startswith("SAVEPOINT "):
             self._savepoints[text.split()[-1]] = self.has_written
         elif text.startswith("ROLLBACK TO SAVEPOINT "):
