@@ -302,6 +302,24 @@ class Limits(unittest.TestCase):
                 self.assertIn("field", snapshot([argument]))
                 self.assertNotIn("large text", snapshot([argument]))
 
+    def test_only_the_cached_properties_are_looked_up_and_their_values_stay(self):
+        for kind in (record for record in snapshot_values.RECORDS if record.__name__.startswith("Caching")):
+            with self.subTest(kind=kind):
+                argument = kind(a="field", b=1)
+                vars(argument)["cached"] = "large text"
+                snapshot([argument])
+                with mock.patch.object(kind, "a", mock.PropertyMock(), create=True) as field:
+                    snapshot([argument])
+                field.assert_not_called()
+                self.assertEqual(argument.cached, "large text")
+
+    def test_attribute_counts_once_its_cached_property_is_replaced(self):
+        argument = snapshot_values.CachingState(1, 2)
+        argument.cached = "text"
+        self.assertNotIn("text", snapshot([argument]))
+        with mock.patch.object(type(argument), "cached", None):
+            self.assertIn("text", snapshot([argument]))
+
     def test_object_with_slots_and_a_cached_property_has_no_snapshot(self):
         query = SlottedQuery()
         query.text = query.rows[:1]
