@@ -430,9 +430,30 @@ class MysqlSnapshots:
     def test_the_user_is_loaded_again_after_the_transaction(self):
         self.assertEqual(self.post(lambda request: "").wsgi_request.user.last_name, "spent")
 
-    def test_a_user_from_another_database_is_loaded_again(self):
+    def read_from_another_alias(self):
         connections["users"] = connection.copy()
         self.addCleanup(connections.__delitem__, "users")
         self.addCleanup(connections["users"].close)
-        with self.settings(DATABASE_ROUTERS=[SimpleNamespace(db_for_read=lambda model, **hints: "users")]):
+        return self.settings(DATABASE_ROUTERS=[SimpleNamespace(db_for_read=lambda model, **hints: "users")])
+
+    def test_a_user_from_another_database_is_loaded_again(self):
+        with self.read_from_another_alias():
             self.assertEqual(self.post(lambda request: request.user.last_name).content, b"spent")
+
+    def test_a_user_from_another_database_is_loaded_again_after_a_failure(self):
+        def handle(request):
+            self.assertRaises(DatabaseError, User.objects.create, username="ada")
+            return request.user.last_name
+
+        with self.read_from_another_alias():
+            self.assertEqual(self.post(handle).content, b"spent")
+
+    def test_rest_framework_compares_its_user_without_starting_the_snapshot(self):
+        def handle(request):
+            on_another_connection(lambda: Group.objects.create(name="late"))
+            return Group.objects.count()
+
+        api = OutdatedUsers()
+        self.assertEqual(api.post(api.prepare(load_user, spend_credit, "method")).json(), "spent")
+        api.handle = handle
+        self.assertEqual(api.post(api.prepare(load_user, style="method")).json(), 1)

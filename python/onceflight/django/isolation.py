@@ -24,6 +24,8 @@ def read_defeats_locks(connection: Any) -> bool:
     """
     if connection.vendor != "mysql" or connection.savepoint_ids or connection.settings_dict["ATOMIC_REQUESTS"]:
         return False
+    if connection.needs_rollback:  # A failed transaction takes no more locks, and rejects the queries below.
+        return False
     # Django sets READ COMMITTED by default, so most sites need no query.
     if getattr(connection, "isolation_level", None) not in (None, "repeatable read"):
         return False
