@@ -237,10 +237,10 @@ def test_a_django_middleware_may_replace_the_body(tmp_path):
     assert shop.notes == [b"tea"]
 
 
-@pytest.mark.parametrize("middleware", ["replace_input", "use_new_context"])
+@pytest.mark.parametrize("middleware", [["replace_input"], ["use_new_context"], ["replace_input", "use_new_context"]])
 def test_a_django_middleware_hides_no_dropped_upload(tmp_path, middleware):
     shop = DjangoShop(tmp_path, "key")
-    shop.middleware = [f"{__name__}.{middleware}"]
+    shop.middleware = [f"{__name__}.{name}" for name in middleware]
     assert shop.post(TEXT, is_dropped=True) == INCOMPLETE
     assert shop.post(TEXT) == ACCEPTED
     assert shop.notes == [NOTE]
