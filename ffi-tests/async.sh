@@ -38,11 +38,14 @@ step_clang() { passes dispatcher clang++ -std=c++17 && passes asio clang++ -std=
 
 # Without -fno-gnu-unique, the loader would never unload the plugin.
 step_plugin() {
-    build asio_plugin g++ -std=c++20 -DPLUGIN -shared -fPIC -fno-gnu-unique &&
+    local plugin=(asio_plugin g++ -std=c++20 -DPLUGIN -shared -fPIC -fno-gnu-unique)
+    build "${plugin[@]}" -Wl,-Bsymbolic &&
+        mv "$work/asio_plugin" "$work/isolated.so" &&
+        build "${plugin[@]}" &&
         mv "$work/asio_plugin" "$work/leader.so" &&
         cp "$work/leader.so" "$work/follower.so" &&
         build asio_plugin g++ -std=c++20 -rdynamic &&
-        "$work/asio_plugin" "$work/leader.so" "$work/follower.so"
+        "$work/asio_plugin" "$work/leader.so" "$work/follower.so" "$work/isolated.so"
 }
 
 # This step starts its own server, because pausing a shared one would disturb other tests.

@@ -1,6 +1,6 @@
-// Usage: asio_plugin PLUGIN COPY. Unloads plugins that have called async_run on the program's
-// context. The plugin is compiled with PLUGIN. Each test needs its own file, because a plugin that
-// has been used stays loaded.
+// Usage: asio_plugin PLUGIN COPY ISOLATED. Unloads plugins that have called async_run. They are
+// compiled with PLUGIN, and ISOLATED uses none of the program's symbols. The tests need several
+// files, because a plugin that has used the program's context stays loaded.
 #include <utility> // Asio 1.22 uses std::exchange without including this header.
 
 #include <asio/io_context.hpp>
@@ -29,6 +29,25 @@ extern "C" void plugin_request_page(asio::io_context &context, const onceflight:
     request_page(context, table, reply);
 }
 
+/// Leads and follows on a context that ends with this call. Returns whether both got the page.
+extern "C" bool plugin_use_own_context()
+{
+    const onceflight::Table table;
+    asio::io_context context;
+    std::string led;
+    request_page(context, table, led);
+    context.run();
+    context.restart();
+
+    onceflight::Outcome leader = table.begin("key");
+    std::string shared;
+    request_page(context, table, shared);
+    context.poll();
+    leader.lead().complete(0, "shared page");
+    context.run();
+    return led == "page" && shared == "shared page";
+}
+
 #else
 #include <dlfcn.h>
 
@@ -38,6 +57,7 @@ namespace {
 
 const char *leader_file;
 const char *follower_file;
+const char *isolated_file;
 
 /// Lets a plugin request the page, and calls `on_idle` when that call has ended or has to wait.
 /// Returns whether the plugin is still loaded after `dlclose`.
@@ -75,15 +95,30 @@ void plugin_that_waited_on_the_programs_dispatcher_stays_loaded()
     CHECK(stays_loaded(follower_file, context, table, [&] { leader.lead().complete(0, "page"); }));
 }
 
+void isolated_plugin_stays_loaded_only_for_the_programs_context()
+{
+    void *plugin = dlopen(isolated_file, RTLD_NOW | RTLD_LOCAL);
+    REQUIRE(plugin != nullptr);
+    CHECK(reinterpret_cast<bool (*)()>(dlsym(plugin, "plugin_use_own_context"))());
+    dlclose(plugin);
+    CHECK(dlopen(isolated_file, RTLD_LAZY | RTLD_NOLOAD) == nullptr);
+
+    const onceflight::Table table;
+    asio::io_context context;
+    CHECK(stays_loaded(isolated_file, context, table, [] {}));
+}
+
 } // namespace
 
 int main(int argc, char **argv)
 {
-    REQUIRE(argc == 3);
+    REQUIRE(argc == 4);
     leader_file = argv[1];
     follower_file = argv[2];
+    isolated_file = argv[3];
     RUN(plugin_that_created_the_dispatcher_stays_loaded);
     RUN(plugin_that_waited_on_the_programs_dispatcher_stays_loaded);
+    RUN(isolated_plugin_stays_loaded_only_for_the_programs_context);
     return check_done("asio_plugin");
 }
 #endif
