@@ -403,6 +403,16 @@ class MysqlSnapshots:
         group = Group.objects.create(name="early")
         self.assertEqual(self.post(handle).content, b"1")
 
+    def test_the_users_row_stays_locked_if_the_view_has_raised_the_level(self):
+        def handle(request):
+            query("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+            name = request.user.username
+            with self.assertRaises(OperationalError):
+                on_another_connection(lambda: query("SELECT * FROM auth_user FOR UPDATE NOWAIT"))
+            return name
+
+        self.assertEqual(self.post(handle).content, b"ada")
+
     def test_the_user_shows_a_procedures_write(self):
         def handle(request):
             with connection.cursor() as cursor:

@@ -86,6 +86,7 @@ class ViewTransaction:
         self._wrappers: Tuple[Any, ...] = ()
         # Whether the `atomic` block of ATOMIC_REQUESTS, which is nested in this transaction, was rolled back.
         self._inner_block_rolled_back = False
+        self._has_statements = False
 
     def start(self, uses_transaction: bool) -> None:
         connection = connections[database()]
@@ -110,10 +111,11 @@ class ViewTransaction:
         """Keeps the block's queries from starting MySQL's snapshot, which would defeat a row lock that follows.
 
         A rollback to a savepoint discards the snapshot if the transaction had not used a table before that savepoint.
-        Otherwise it has no effect, so the view's earlier locks and writes remain.
+        The savepoint is omitted after any statement, which may have raised the isolation level or used an engine
+        without savepoints.
         """
         connection = connections[database()]
-        if self._atomic is None or self.has_written or not read_defeats_locks(connection):
+        if self._atomic is None or self._has_statements or not read_defeats_locks(connection):
             yield
             return
         savepoint = connection.savepoint()
@@ -155,6 +157,7 @@ class ViewTransaction:
         connections[database()].execute_wrappers.extend(self._wrappers)
 
     def _track_writes(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
+        self._has_statements = True
         text = sql if isinstance(sql, str) else ""  # Drivers also accept their own query types.
         if text.startswith("SAVEPOINT "):
             self._savepoints[text.split()[-1]] = self.has_written
