@@ -31,30 +31,16 @@ pub(super) fn split_port(host: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// The deadlines for connecting to one of several hosts or addresses.
-#[derive(Clone, Copy)]
-pub(super) struct ConnectDeadlines {
-    /// The server must accept the socket by this time.
-    pub dial: Instant,
-    /// The login must finish by this time, which is never before `dial`.
-    pub login: Instant,
-}
-
-/// Pairs each item with its own deadlines. Each item gets an equal share of the remaining time to
-/// accept the socket, so that an unreachable host leaves time for the next. A login takes about
-/// eight round trips, so it may use half of the remaining time, however many items follow.
+/// Pairs each item with its own deadline. Each item gets an equal share of the remaining time, so
+/// that an unresponsive host leaves time for the next.
 pub(super) fn with_deadlines<T>(
     all: &[T],
-    overall: ConnectDeadlines,
-) -> impl Iterator<Item = (&T, ConnectDeadlines)> {
+    deadline: Instant,
+) -> impl Iterator<Item = (&T, Instant)> {
     all.iter().zip((1..=all.len()).rev()).map(move |(one, left)| {
-        if left == 1 {
-            return (one, overall);
-        }
         let now = Instant::now();
-        let time = overall.dial.saturating_duration_since(now);
-        let dial = now + time / u32::try_from(left).unwrap_or(u32::MAX);
-        (one, ConnectDeadlines { dial, login: now + time / 2 })
+        let time = deadline.saturating_duration_since(now);
+        (one, now + time / u32::try_from(left).unwrap_or(u32::MAX))
     })
 }
 
@@ -62,12 +48,11 @@ pub(super) fn with_deadlines<T>(
 pub(super) fn first_success<T, C>(
     hosts: &[T],
     deadline: Instant,
-    mut open: impl FnMut(&T, ConnectDeadlines) -> Result<C, Error>,
+    mut open: impl FnMut(&T, Instant) -> Result<C, Error>,
 ) -> Result<C, Error> {
     let mut failed = None;
-    let overall = ConnectDeadlines { dial: deadline, login: deadline };
-    for (host, deadlines) in with_deadlines(hosts, overall) {
-        match open(host, deadlines) {
+    for (host, until) in with_deadlines(hosts, deadline) {
+        match open(host, until) {
             Ok(connection) => return Ok(connection),
             Err(error) => failed = Some(combine_errors(failed, error)),
         }
@@ -82,8 +67,7 @@ pub(super) fn any_of<T, A>(
     deadline: Instant,
     mut request: impl FnMut(&T, Instant) -> Result<A, Error>,
 ) -> Result<A, Error> {
-    first_success(hosts, deadline, |host, deadlines| {
-        let until = deadlines.dial;
+    first_success(hosts, deadline, |host, until| {
         let is_last = hosts.last().is_some_and(|last| std::ptr::eq(last, host));
         request(
             host,

@@ -1,4 +1,4 @@
-//! A slow login succeeds, however many hosts or addresses share the timeout.
+//! A slow login succeeds although other hosts or addresses share the timeout.
 
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
@@ -9,19 +9,22 @@ use test_support::proxy::listen;
 
 use crate::harness::*;
 
-/// An equal share of `TIMEOUT` among this many hosts is shorter than `LOGIN_DELAY`.
+/// An equal share of `TIMEOUT` among this many addresses is shorter than `LOGIN_DELAY`.
 const COUNT: usize = 100;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const LOGIN_DELAY: Duration = Duration::from_millis(500);
 
+/// If each of these hosts took half of the remaining time, less than `LOGIN_DELAY` would be left.
+const HANGING_HOSTS: usize = 6;
+
 #[test]
-fn postgres_with_many_hosts_is_reachable() {
-    assert_reachable(&POSTGRES, &["127.0.0.1"; COUNT]);
+fn hanging_postgres_hosts_leave_time_for_the_last_one() {
+    assert_reachable_after_hanging_hosts(&POSTGRES);
 }
 
 #[test]
-fn mysql_with_many_hosts_is_reachable() {
-    assert_reachable(&MYSQL, &["127.0.0.1"; COUNT]);
+fn hanging_mysql_hosts_leave_time_for_the_last_one() {
+    assert_reachable_after_hanging_hosts(&MYSQL);
 }
 
 /// The test runs itself again in a mount namespace that has its own `/etc/hosts`.
@@ -37,7 +40,7 @@ fn postgres_with_many_addresses_is_reachable() {
     const HOSTS_FILE: &str = "ONCEFLIGHT_TEST_HOSTS_FILE";
     if env::var_os(HOSTS_FILE).is_some() {
         assert_eq!(("db.test", 0).to_socket_addrs().unwrap().count(), COUNT);
-        return assert_reachable(&POSTGRES, &["db.test"]);
+        return assert_reachable(&POSTGRES, "db.test");
     }
     let directory = test_support::temp_dir();
     let hosts = directory.path().join("hosts");
@@ -59,12 +62,22 @@ fn postgres_with_many_addresses_is_reachable() {
     assert!(report.contains("1 passed"), "{report}");
 }
 
-fn assert_reachable(backend: &'static Backend, hosts: &[&str]) {
+fn assert_reachable_after_hanging_hosts(backend: &'static Backend) {
+    let hanging = listen();
+    let closing = listen();
+    let hanging_hosts = format!("{},", hanging.local_addr().unwrap()).repeat(HANGING_HOSTS);
+    // These hosts fail immediately. They shorten the test by reducing the hanging hosts' shares.
+    let closing_hosts = format!("{},", closing.local_addr().unwrap()).repeat(COUNT);
+    thread::spawn(move || closing.incoming().for_each(drop));
+    assert_reachable(backend, &format!("{hanging_hosts}{closing_hosts}127.0.0.1"));
+}
+
+/// Runs a call through a slow relay, whose port is appended to the last of `hosts`.
+fn assert_reachable(backend: &'static Backend, hosts: &str) {
     let url = World::new(backend).url;
     let server = url.split(['@', '/']).nth(3).expect("the URL should name a user and a server");
     let port = start_slow_relay(server.to_owned());
-    let hosts: Vec<_> = hosts.iter().map(|host| format!("{host}:{port}")).collect();
-    let url = url.replace(server, &hosts.join(","));
+    let url = url.replace(server, &format!("{hosts}:{port}"));
     let table = IdempotencyTable::builder().store_timeout(TIMEOUT).open(&url).unwrap();
     table.run(unique(), || Response::new(200, b"paid")).unwrap();
 }

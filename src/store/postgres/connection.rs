@@ -10,7 +10,7 @@ use futures_util::{FutureExt, TryStreamExt};
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row, RowStream, SimpleQueryMessage, Statement};
 
-use super::dial::{PostgresAddress, PostgresHost, connect_order};
+use super::dial::{ConnectDeadlines, PostgresAddress, PostgresHost, connect_order};
 use super::driver::ConnectionDriver;
 use super::parameters::TargetSessionAttrs;
 use super::pooler;
@@ -19,7 +19,7 @@ use super::statements::{StatementTexts, types};
 use super::values::{Params, in_order, typed};
 use crate::error::Error;
 use crate::store::PostgresStatement;
-use crate::store::hosts::{ConnectDeadlines, first_success, with_deadlines};
+use crate::store::hosts::{first_success, with_deadlines};
 use crate::store::pool::{ConnectionFailure, Poolable};
 use crate::store::sql::SqlParams;
 use crate::store::sql::retry::{NO_WAIT_LOCK_TIMEOUT, RetryPolicy, SqlFault, send_until};
@@ -84,9 +84,9 @@ impl Connection {
     /// Connects to the first host in the URL that accepts the connection.
     pub(super) fn open(server: &Arc<PostgresServer>, deadline: Instant) -> Result<Self, Error> {
         let hosts = connect_order(&server.config, &server.targets);
-        first_success(&hosts, deadline, |host, deadlines| {
-            let opened = Self::connect_host(server, host, deadlines);
-            if opened.is_err() && Instant::now() >= deadlines.dial {
+        first_success(&hosts, deadline, |host, until| {
+            let opened = Self::connect_host(server, host, until);
+            if opened.is_err() && Instant::now() >= until {
                 host.mark_timed_out();
             }
             opened
@@ -97,13 +97,14 @@ impl Connection {
     fn connect_host(
         server: &Arc<PostgresServer>,
         host: &PostgresHost,
-        deadlines: ConnectDeadlines,
+        deadline: Instant,
     ) -> Result<Self, Error> {
-        let addresses = host.addresses(&server.config, deadlines.dial);
+        let addresses = host.addresses(&server.config, deadline);
         let addresses = addresses
             .map_err(|error| SqlFault::connection_lost(&server.name, &error).with_source(error))?;
         let mut failed = None;
-        for (address, deadlines) in with_deadlines(&addresses, deadlines) {
+        for (address, dial_by) in with_deadlines(&addresses, deadline) {
+            let deadlines = ConnectDeadlines::new(dial_by, deadline);
             match Self::connect_address(server, host, address, deadlines).map_err(Error::from) {
                 Ok(connection) => return Ok(connection),
                 // Keep an earlier error from the server itself, which is more informative.
