@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use super::LeadDriver;
 use crate::error::Error;
+use crate::idempotency::leases::counters::increment;
 use crate::idempotency::leases::handovers::Handover;
 use crate::idempotency::leases::housekeeper::Cleanup;
 use crate::idempotency::leases::notes::Timing;
@@ -50,6 +51,9 @@ impl LeadDriver {
             // It is too late to withdraw a response that other callers may have received.
             (None, _) | (Some(Handover::Completion { .. }), Intent::Cancel) => {
                 Err(self.stale_error())
+            }
+            (Some(handover), Intent::Cancel) => {
+                self.repeat(id, &handover).inspect(|()| increment(&self.counters.cancels))
             }
             (Some(handover), _) => self.repeat(id, &handover),
         }
