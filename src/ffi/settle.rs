@@ -180,7 +180,7 @@ pub unsafe extern "C" fn onceflight_abandon(
 /// becomes the leader.
 ///
 /// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled.
-/// @retval ONCEFLIGHT_E_STORE As for onceflight_cancel. The followers do not receive the response.
+/// @retval ONCEFLIGHT_E_STORE As for onceflight_cancel.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_cancel_with(
     table: *const onceflight_table,
@@ -238,7 +238,7 @@ pub unsafe extern "C" fn onceflight_fail_with(
 
 /// Settles a lead whose response must not be shared. The followers receive ONCEFLIGHT_BYPASS.
 ///
-/// @retval ONCEFLIGHT_E_STORE As for onceflight_cancel. A follower becomes the leader instead.
+/// @retval ONCEFLIGHT_E_STORE As for onceflight_cancel.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_decline(
     table: *const onceflight_table,

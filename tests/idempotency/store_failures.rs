@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use onceflight::asynchronous::StoreBegin;
-use onceflight::{ErrorKind, Role};
+use onceflight::{ErrorKind, OnCancel, Role};
 
 use crate::flaky::Gate;
 use crate::support::*;
@@ -177,6 +177,47 @@ fn failed_release_is_retried_in_the_background() {
             assert_eq!(2, next.join().unwrap().lead().attempt(), "{key}");
         });
     }
+}
+
+#[test]
+fn followers_get_the_outcome_of_a_failed_cancellation() {
+    let [one] = processes(|table| {
+        table.store_timeout(SHORT * 2).lease(Duration::MAX).on_cancel(OnCancel::FailAll)
+    });
+    for way in ["cancel", "cancel_with", "decline"] {
+        one.flaky.every(Operation::Release, Fault::Fail);
+        let lead = one.begin(way).lead();
+        thread::scope(|scope| {
+            let follower = follow(scope, &one, way);
+            let settled = match way {
+                "cancel" => lead.cancel(),
+                "cancel_with" => lead.cancel_with(response(1)),
+                _ => lead.decline(),
+            };
+            assert_eq!(ErrorKind::Store, kind(settled));
+            one.flaky.clear_faults();
+            let outcome = follower.join().unwrap();
+            match way {
+                "cancel" => assert_eq!(ErrorKind::Cancelled, kind(outcome)),
+                "cancel_with" => assert_eq!(1, outcome.shared()),
+                _ => outcome.bypassed(),
+            }
+        });
+    }
+}
+
+#[test]
+fn followers_get_a_stored_response_instead_of_a_failed_cancellation() {
+    let [one] = processes(|table| table.store_timeout(SHORT * 2).lease(Duration::MAX));
+    let lead = one.begin("k").lead();
+    one.flaky.every(Operation::Complete, Fault::LoseReply);
+    one.flaky.every(Operation::Release, Fault::Fail);
+    thread::scope(|scope| {
+        let follower = follow(scope, &one, "k");
+        let lead = lead.complete(response(1)).unwrap_err().lead.expect("a live lead");
+        assert_eq!(ErrorKind::Store, kind(lead.cancel_with(response(2))));
+        assert_eq!(1, follower.join().unwrap().shared());
+    });
 }
 
 #[test]

@@ -55,8 +55,12 @@ impl LeadDriver {
         };
         let promotes = matches!(how, Settle::Cancel) && self.config.on_cancel == OnCancel::Promote;
         let sequence = self.groups.next_group_sequence(&lead.tracked_key);
-        let has_group = self.write_settlement(&lead, effects.action, promotes)?;
-        if intent == Intent::Cancel {
+        let written = self.write_settlement(&lead, effects.action, promotes);
+        let has_group = match written {
+            Ok(has_group) => has_group,
+            Err(_) => !promotes && self.is_cancellation_certain(&lead),
+        };
+        if intent == Intent::Cancel && written.is_ok() {
             increment(&self.counters.cancels);
         }
         if has_group {
@@ -72,8 +76,21 @@ impl LeadDriver {
                 | Settle::AbandonWith(response) => share(GroupOutcome::Shared(response)),
                 Settle::Decline => self.groups.bypass(id),
             }
+            if written.is_err() {
+                self.apply(id, Event::FollowersReleased);
+            }
         }
-        Ok(())
+        written.map(drop)
+    }
+
+    /// Returns whether the followers can have the outcome of a cancellation whose write has failed.
+    /// The table finishes that write, so only a takeover or an earlier completion could give the key
+    /// another outcome. `lead` is the snapshot from the start of the write.
+    fn is_cancellation_certain(&self, lead: &ActiveLead) -> bool {
+        let has_lease = |current: ActiveLead| !clock::passed(current.state.lease.expires_at);
+        lead.state.phase == Phase::Cancelled
+            && !lead.state.write.is_in_doubt()
+            && self.live(lead.id).is_some_and(has_lease)
     }
 
     /// Abandons a lead whose work has failed, and gives `error` to the local followers. If another
