@@ -31,3 +31,7 @@ mutate hold-covers-one-server leader_keeps_a_connection_to_each_memcached src/st
     's/let holds = .*;//; s/\.with_holds\(&holds\)//'
 mutate hold-not-forwarded store_that_opens_late_keeps_a_connection src/store/lazy.rs \
     's/self\.opened\.get\(\)\?\.hold_connection\(key\)/None/'
+mutate replicas-not-counted leader_closes_the_last_connection_of_a_redis_with_a_replica src/store/redis/connection.rs \
+    's/count\("connected_slaves"\)\.unwrap_or\(0\)/0/'
+mutate cluster-links-not-counted leader_closes_the_last_connection_of_a_redis_cluster src/store/redis/connection.rs \
+    's/count\("cluster_connections"\)\.unwrap_or\(0\)/0/'

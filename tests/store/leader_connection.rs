@@ -67,6 +67,21 @@ fn leader_completes_although_the_server_refuses_connections() {
 }
 
 #[test]
+fn leader_closes_the_last_connection_of_a_redis_with_a_replica() {
+    let primary = redis_servers::Server::start(&["--repl-diskless-sync-delay", "0"]);
+    let port = primary.port.to_string();
+    let _replica = redis_servers::Server::start(&["--replicaof", "127.0.0.1", &port]);
+    assert_leader_closes_the_last_connection(&primary.url(), &[primary], "connected_slaves", 1);
+}
+
+#[test]
+fn leader_closes_the_last_connection_of_a_redis_cluster() {
+    let (nodes, url) = redis_servers::cluster(3, 0);
+    // A node has two links to each other node.
+    assert_leader_closes_the_last_connection(&url, &nodes, "cluster_connections", 4);
+}
+
+#[test]
 fn batch_keeps_a_connection() {
     let server = limited_redis();
     let link = Link::to(&server.url());
@@ -137,6 +152,36 @@ fn assert_leader_keeps_a_connection(url: &str) {
     let table = builder().open(&link.url).unwrap();
     table.run("job", || link.work()).unwrap();
     link.wait_until_closed();
+}
+
+/// Leaves room for one connection on each server, whose INFO reports its `links` to other servers
+/// in `field`.
+fn assert_leader_closes_the_last_connection(
+    url: &str,
+    servers: &[redis_servers::Server],
+    field: &str,
+    links: u32,
+) {
+    let mut operators: Vec<_> = servers.iter().map(redis_servers::Server::operator).collect();
+    for operator in &mut operators {
+        wait_for_count(operator, field, links);
+        wait_for_count(operator, "connected_clients", 1);
+        // The operator has a connection too.
+        redis::cmd("CONFIG").arg("SET").arg("maxclients").arg(links + 2).exec(operator).unwrap();
+    }
+    let table = builder().open(url).unwrap();
+    let Ok(Begin::Lead(lead)) = table.begin("job") else { panic!("the key is new") };
+    for operator in &mut operators {
+        wait_for_count(operator, "connected_clients", 1);
+    }
+    lead.complete(done()).unwrap();
+}
+
+fn wait_for_count(operator: &mut redis::Connection, field: &str, count: u32) {
+    wait_until(&format!("{field} to be {count}"), || {
+        let info: redis::InfoDict = redis::cmd("INFO").query(operator).unwrap();
+        info.get(field) == Some(count)
+    });
 }
 
 fn limited_redis() -> redis_servers::Server {
