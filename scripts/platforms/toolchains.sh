@@ -49,6 +49,8 @@ install_windows_python() {
     CONDA_OVERRIDE_WIN=10 conda_create "$platforms/windows-python" --platform win-64 python=3.11 pip
 }
 
+install_boost() { conda_create "$platforms/boost" libboost-headers=1.91.0; }
+
 install_wine_prefix() {
     start_wine
     /usr/lib/wine/wine64 winecfg -v win10
@@ -139,6 +141,7 @@ packaging/zig_tools.sh "$platforms/zig"
 once install_std x86_64-pc-windows-gnu
 once install_std x86_64-unknown-linux-musl
 once install_windows_python
+once install_boost
 once install_wine_prefix
 once install_musl_python
 requirements=$(cat scripts/platforms/packages.txt ffi-tests/python/constraints.txt)

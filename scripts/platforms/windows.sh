@@ -29,6 +29,9 @@ step_c() {
     # libstdc++ suppresses these macros of <windows.h>, but Microsoft's library does not.
     printf '#include <bits/stdc++.h>\n#define min(a, b)\n#define max(a, b)\n#include <onceflight.hpp>\n' >"$work/macros.cpp"
     check "the C++ header tolerates the macros min and max" $cxx -std=c++17 -Iinclude -fsyntax-only "$work/macros.cpp"
+    # Asio's headers include different internal ones on Windows, which <boost/asio.hpp> would hide.
+    printf '#include <boost/asio/awaitable.hpp>\n#include <onceflight-asio.hpp>\n' >"$work/asio.cpp"
+    check "the Asio header includes what it uses" $cxx -std=c++20 -Iinclude -isystem "$platforms/boost/include" -fsyntax-only "$work/asio.cpp"
 }
 
 step_python() { build_library && wine "$python" scripts/platforms/python_tests.py; }
