@@ -11,7 +11,7 @@
 //! A caller gets an error at its deadline, or when the table closes, even if the store hangs. If
 //! the store responds later, its result is discarded, and any lead in that result is released.
 //! `Timeout` means that another caller leads the key. So if no other leader is known at the
-//! deadline, the store gets [extra time](MIN_STORE_TIMEOUT), as in a blocking call.
+//! deadline, the store gets [extra time](EXTRA_TIME), as in a blocking call.
 //!
 //! Lock order: a begin's state, then the pool, a lock of the groups, or the table's list of pending
 //! callers. Wakers are called with none of these locks held.
@@ -29,6 +29,10 @@ use crate::platform::clock::{self, FOREVER, NEVER, Timestamp, from_now};
 use crate::platform::signals::catch_panic;
 use crate::platform::sync::{Mutex, MutexGuard};
 use crate::table::internal::Waker;
+
+/// How long a caller waits for the store after its deadline. This exceeds the timeout of a late
+/// request, so that the caller usually receives the store's own error.
+const EXTRA_TIME: Duration = MIN_STORE_TIMEOUT.saturating_mul(2);
 
 /// A `begin` whose outcome is polled. Dropping it cancels the wait, and releases an unread lead.
 pub(crate) struct PendingBegin(Arc<SharedBegin>);
@@ -48,8 +52,8 @@ struct BeginState {
     phase: BeginPhase,
     /// When the timer fires.
     timer_at: Timestamp,
-    /// Whether the deadline has passed, and the store has been given extra time.
-    has_extra_time: bool,
+    /// When the store's extra time ends, once the caller's deadline has passed.
+    extended_deadline: Option<Timestamp>,
 }
 
 enum BeginPhase {
@@ -98,7 +102,7 @@ impl PendingBegin {
         let begin = Arc::new_cyclic(|me: &Weak<SharedBegin>| {
             let timer = Timer::new(&shared.pool, Weak::clone(me) as Weak<dyn OnTimer>);
             let phase = BeginPhase::Over;
-            let state = Mutex::new(BeginState { phase, timer_at: NEVER, has_extra_time: false });
+            let state = Mutex::new(BeginState { phase, timer_at: NEVER, extended_deadline: None });
             SharedBegin { shared, request, deadline, timer, state, queue_waker }
         });
         // Joining a group can call the wakers of other callers, so it happens before the lock.
@@ -197,7 +201,7 @@ impl SharedBegin {
 
     fn start(self: &Arc<Self>, state: &mut BeginState, attempt: ClaimAttempt) {
         state.phase = BeginPhase::Waiting(attempt);
-        state.has_extra_time = false;
+        state.extended_deadline = None;
         self.fire_at(state, self.deadline);
         self.queue(state);
     }
@@ -285,6 +289,9 @@ impl SharedBegin {
     }
 
     /// Ends the wait at the caller's deadline, or gives the store extra time once.
+    ///
+    /// This can run again during the extra time, because a worker that finishes a step resets the
+    /// timer to the caller's deadline.
     fn on_deadline(self: &Arc<Self>, mut state: MutexGuard<'_, BeginState>) {
         let (others_lead, is_in_store_call) = match &state.phase {
             BeginPhase::Queued { attempt, .. } | BeginPhase::Waiting(attempt) => {
@@ -293,10 +300,11 @@ impl SharedBegin {
             BeginPhase::Stepping { awaits_other_process, .. } => (*awaits_other_process, true),
             BeginPhase::Ready(_) | BeginPhase::Over => return,
         };
+        let extended = *state.extended_deadline.get_or_insert_with(|| from_now(EXTRA_TIME));
         let error = if others_lead {
             ErrorKind::Timeout.into()
-        } else if !mem::replace(&mut state.has_extra_time, true) {
-            return self.fire_at(&mut state, from_now(2 * MIN_STORE_TIMEOUT));
+        } else if !clock::passed(extended) {
+            return self.fire_at(&mut state, extended);
         } else if is_in_store_call {
             Error::store("the store hasn't responded in time; check it, or try again later")
         } else {
@@ -359,7 +367,25 @@ mod tests {
     use super::*;
     use crate::idempotency::IdempotencyTable;
     use crate::idempotency::notify::Notify;
-    use crate::store::MemoryStore;
+    use crate::store::{MemoryStore, Response};
+
+    #[test]
+    fn repeated_deadline_does_not_end_the_extra_time() {
+        let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
+        table.run("k", || Response::new(0, b"done")).unwrap();
+        let request = table.request("k").claim_request().unwrap();
+        let ready = Arc::new(Notify::default());
+        let begin = PendingBegin::begin(&table.shared, request, Arc::clone(&ready) as _).unwrap();
+        // The real worker finishes first, so that the phase of a slow step stays in place.
+        ready.wait(NEVER);
+        begin.0.state.lock().phase =
+            BeginPhase::Stepping { awaits_other_process: false, is_woken: false };
+
+        let earliest_failure = from_now(EXTRA_TIME);
+        begin.0.on_deadline(begin.0.state.lock());
+        begin.0.on_deadline(begin.0.state.lock());
+        assert!(!begin.is_ready() || clock::passed(earliest_failure));
+    }
 
     #[test]
     fn caller_beyond_capacity_gets_the_limit_in_its_error() {
