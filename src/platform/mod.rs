@@ -17,6 +17,7 @@ pub(crate) mod oneshot;
 pub(crate) mod runtime;
 pub(crate) mod sanitizer;
 pub(crate) mod signals;
+pub(crate) mod spin;
 pub(crate) mod sync;
 pub(crate) mod thread;
 pub(crate) mod timer;

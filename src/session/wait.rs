@@ -8,6 +8,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 
 use crate::platform::clock::{self, Timestamp};
 use crate::platform::runtime;
+use crate::platform::spin::spin_until;
 
 /// Waits for a message until `deadline`. A tokio worker first hands its other tasks to another
 /// thread, because one of them may be the sender.
@@ -23,8 +24,11 @@ pub(super) fn receive<T>(
             *received.borrow_mut() = channel.recv_timeout(clock::left_until(until));
         }
     };
-    // A message that has already arrived needs no hand-off.
-    sleep(0);
+    // A message that arrives at once needs no hand-off.
+    spin_until(|| {
+        sleep(0);
+        !is_pending()
+    });
     while is_pending() && !clock::passed(deadline) {
         runtime::block(deadline, || None, sleep);
     }
