@@ -184,6 +184,7 @@ int32_t onceflight_replace(const struct onceflight_table *table, const struct on
 int32_t onceflight_table_stats(const struct onceflight_table *table, struct onceflight_stats *stats);
 int32_t onceflight_table_new(const struct onceflight_options *options, struct onceflight_table **table);
 int32_t onceflight_table_open(const char *url, const struct onceflight_options *options, struct onceflight_table **table);
+int32_t onceflight_table_is_at_most_once(const struct onceflight_table *table);
 int32_t onceflight_table_close(const struct onceflight_table *table);
 int32_t onceflight_table_close_wait(const struct onceflight_table *table, uint64_t timeout_ms);
 void onceflight_table_free(struct onceflight_table *table);

@@ -588,6 +588,17 @@ static void sql_returns_statement_text(void)
     EXPECT(ONCEFLIGHT_E_NULL, onceflight_sql(url, statement, text, NULL));
 }
 
+static void table_reports_at_most_once(void)
+{
+    onceflight_table *plain = opened();
+    onceflight_table *once = opened_with(onceflight_options_set_at_most_once, 1, NULL, 0);
+    CHECK(onceflight_table_is_at_most_once(plain) == 0);
+    CHECK(onceflight_table_is_at_most_once(once) == 1);
+    EXPECT(ONCEFLIGHT_E_NULL, onceflight_table_is_at_most_once(NULL));
+    onceflight_table_free(plain);
+    onceflight_table_free(once);
+}
+
 int main(int argc, char **argv)
 {
     REQUIRE(has_url(argc, argv));
@@ -602,6 +613,7 @@ int main(int argc, char **argv)
     RUN(cancel_with_shares_response_with_followers);
     RUN(abandon_with_shares_response_with_followers);
     RUN(abandon_with_blocks_key_under_hold);
+    RUN(table_reports_at_most_once);
     if (in_memory())
         RUN(forgotten_flight_shares_its_response);
     RUN(decline_bypasses_all_followers);

@@ -80,6 +80,19 @@ unsafe fn open<'a>(
     })
 }
 
+/// Returns 1 if the table has `at_most_once`, so that an abandoned lead blocks its key, and 0 if it
+/// does not.
+///
+/// @retval ONCEFLIGHT_E_NULL `table` is NULL.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_table_is_at_most_once(table: *const onceflight_table) -> i32 {
+    entry(|| {
+        // SAFETY: the caller's table is valid during this call.
+        let table = unsafe { table_ref(table) }?;
+        Ok(i32::from(table.backend().is_at_most_once()))
+    })
+}
+
 /// Rejects new requests and ends all waits with ONCEFLIGHT_E_CLOSED, including those on queues.
 ///
 /// Leads can still be settled. An SQLite file is closed on return, unless the table still has a
