@@ -592,11 +592,14 @@ static void table_reports_at_most_once(void)
 {
     onceflight_table *plain = opened();
     onceflight_table *once = opened_with(onceflight_options_set_at_most_once, 1, NULL, 0);
+    onceflight_table *holding = opened_with(onceflight_options_set_on_lease_expired, ONCEFLIGHT_HOLD, NULL, 0);
     CHECK(onceflight_table_is_at_most_once(plain) == 0);
     CHECK(onceflight_table_is_at_most_once(once) == 1);
+    CHECK(onceflight_table_is_at_most_once(holding) == 1);
     EXPECT(ONCEFLIGHT_E_NULL, onceflight_table_is_at_most_once(NULL));
     onceflight_table_free(plain);
     onceflight_table_free(once);
+    onceflight_table_free(holding);
 }
 
 int main(int argc, char **argv)

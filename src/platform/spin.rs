@@ -8,7 +8,8 @@
 
 use std::cell::Cell;
 
-/// The number of checks in one spin. Together they should cost no more than one wake-up.
+/// The number of checks in one spin. Depending on the check, a spin takes up to about as long as
+/// one wake-up.
 const CHECKS: usize = 100;
 
 /// A thread stops spinning after this many consecutive failures.

@@ -11,7 +11,7 @@
 //! A caller gets an error at its deadline, or when the table closes, even if the store hangs. If
 //! the store responds later, its result is discarded, and any lead in that result is released.
 //! `Timeout` means that another caller leads the key. So if no other leader is known at the
-//! deadline, the store gets [extra time](EXTRA_TIME), as in a blocking call.
+//! deadline, the store gets [extra time](EXTRA_TIME).
 //!
 //! Lock order: a begin's state, then the pool, a lock of the groups, or the table's list of pending
 //! callers. Wakers are called with none of these locks held.
@@ -385,6 +385,10 @@ mod tests {
         begin.0.on_deadline(begin.0.state.lock());
         begin.0.on_deadline(begin.0.state.lock());
         assert!(!begin.is_ready() || clock::passed(earliest_failure));
+
+        begin.0.state.lock().extended_deadline = Some(0);
+        begin.0.on_deadline(begin.0.state.lock());
+        assert!(begin.is_ready(), "the extra time does not restart");
     }
 
     #[test]
