@@ -149,6 +149,7 @@ SIGNATURES = {
     **{f"options_set_{name}": (c_int32, [c_void_p, c_uint64]) for name in SETTERS},
     "table_new": (c_int32, [c_void_p, POINTER(c_void_p)]),
     "table_open": (c_int32, [c_char_p, c_void_p, POINTER(c_void_p)]),
+    "table_is_at_most_once": (c_int32, [c_void_p]),
     "table_close": (c_int32, [c_void_p]),
     "table_close_wait": (c_int32, [c_void_p, c_uint64]),
     "table_free": (None, [c_void_p]),

@@ -3,7 +3,7 @@
 import unittest
 
 from capi import *  # noqa: F403
-from capi import E_NOT_KEPT
+from capi import E_NOT_KEPT, E_UNKNOWN
 
 
 class Settling(unittest.TestCase):
@@ -13,6 +13,13 @@ class Settling(unittest.TestCase):
             self.assertEqual(api.complete_unkept_async(t, begin(t, b"b").lead, 7, q, 1), OK)
             for key in (b"a", b"b"):
                 self.assertEqual(begin(t, key).code, E_NOT_KEPT)
+
+    def test_table_reports_whether_an_abandoned_lead_blocks_its_key(self):
+        for at_most_once, next_code in ((0, LEAD), (1, E_UNKNOWN)):
+            with a_table(at_most_once=at_most_once) as t:
+                self.assertEqual(api.table_is_at_most_once(t), at_most_once)
+                self.assertEqual(api.abandon(t, begin(t, b"a").lead), OK)
+                self.assertEqual(begin(t, b"a").code, next_code)
 
     def test_in_memory_settle_finishes_without_an_event(self):
         with a_table(completed_ttl_ms=FOREVER) as t, a_queue() as q:
