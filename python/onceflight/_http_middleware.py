@@ -21,6 +21,7 @@ from typing import Any, Callable, ClassVar, Dict, Generic, Iterable, Optional, T
 
 from ._common import checks as _checks
 from ._common.checks import Duration
+from ._common.instance_dict import create_instance_dict
 from ._http import django_users as _django
 from ._http import rules as rules
 from ._http.cors import Cors
@@ -261,6 +262,7 @@ class Middleware(Generic[App, Asked]):
             unique_keys=_checks.flag("unique_keys", unique_keys),
         )
         self._make_rules()  # likewise
+        create_instance_dict(self)
 
     @classmethod
     def created_then_ok(cls: Type[Self], app: App, url: str, **options: Any) -> Self:
