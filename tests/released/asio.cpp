@@ -1,6 +1,7 @@
-// A program that uses everything in the onceflight-asio.hpp of ccb6520. It must compile against the current header.
+// A program that uses everything in the onceflight-asio.hpp of 0de1563. It must compile against the current header.
 #include <utility> // Asio 1.22 uses std::exchange without including this header.
 
+#include <asio/co_spawn.hpp>
 #include <asio/io_context.hpp>
 
 #include "onceflight-asio.hpp"
@@ -43,4 +44,10 @@ awaitable<Answer> move_only_work(const Table &table)
 awaitable<Result<std::unique_ptr<int>>, ContextExecutor> move_only_value_on_another_executor(const Table &table)
 {
     return async_run(table, "key", work<std::unique_ptr<int>, ContextExecutor>);
+}
+
+void spawned(asio::io_context &context, const Table &table)
+{
+    asio::co_spawn(context, async_run(table, "key", work<std::string>), [](std::exception_ptr, Answer) {});
+    asio::co_spawn(context, async_run(table, "key", work<int>), [](std::exception_ptr, Result<int>) {});
 }

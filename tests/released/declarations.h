@@ -371,6 +371,7 @@ FUNCTION(onceflight_batch_free, void(onceflight_batch *));
 FUNCTION(onceflight_table_close, int32_t(const onceflight_table *));
 FUNCTION(onceflight_table_close_wait, int32_t(const onceflight_table *, uint64_t));
 FUNCTION(onceflight_table_stats, int32_t(const onceflight_table *, onceflight_stats *));
+FUNCTION(onceflight_table_is_at_most_once, int32_t(const onceflight_table *));
 FUNCTION(onceflight_log_next, int32_t(uint64_t, char *, size_t *));
 FUNCTION(onceflight_version_number, uint32_t(void));
 FUNCTION(onceflight_version_string, const char *(void));

@@ -325,7 +325,7 @@ void invalidation(const Table &table)
     RETURNS(Options().evict_by_popularity().evict_by_popularity(false), Options &);
 }
 
-// The rest covers ccb6520. asio.cpp covers its onceflight-asio.hpp.
+// The rest covers ccb6520 and 0de1563. asio.cpp covers their onceflight-asio.hpp.
 
 // A program may share a Table with plugins that were built with another release's header.
 static_assert(sizeof(Table) == sizeof(std::pair<std::shared_ptr<void>, bool>));
@@ -386,3 +386,5 @@ void callbacks(const Dispatcher &dispatcher, const Table &table, const Request &
     wait.cancel();
 }
 #endif
+
+static_assert(std::is_nothrow_default_constructible_v<Answer> && std::is_nothrow_default_constructible_v<Result<int>>);

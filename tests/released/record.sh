@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 here=$PWD/tests/released
-latest=ccb6520
+latest=0de1563
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 python=$target/tools/bin/python
 packages=(--locked --package onceflight --package onceflight-c --all-features)
@@ -16,6 +16,7 @@ declare -A modules=(
     [30fc792]='program readers'
     [181e1ff]='program readers'
     [ccb6520]='program readers'
+    [0de1563]='program readers'
 )
 
 # Each release has its own target directory, because its C library would overwrite the current one.
@@ -62,7 +63,7 @@ if [[ ${1:-interface} == interface ]]; then
 fi
 
 if [[ ${1:-data} == data ]]; then
-    for release in ${2:-d6d4f8b 5f91736 182a19c 82f168f 30fc792 181e1ff ccb6520}; do
+    for release in ${2:-d6d4f8b 5f91736 182a19c 82f168f 30fc792 181e1ff ccb6520 0de1563}; do
         # shellcheck disable=SC2086 # Each module is a separate word.
         write "$release" ${modules[$release]}
     done

@@ -270,6 +270,10 @@ class JobsOfCcb6520(JobsOf82f168f):
     fixture = "ccb6520/jobs"
 
 
+class JobsOf0de1563(JobsOf82f168f):
+    fixture = "0de1563/jobs"
+
+
 class Orders(Case):
     fixture, has_notes = "5f91736/proxy", True
 
@@ -363,6 +367,10 @@ class OrdersOfCcb6520(OrdersOf181e1ff):
         with proxy(self.store, b"new", *SESSION) as new:
             for key in (uuid(7), "12"):
                 self.assertEqual(new.order(key, {"Cookie": "cart=bob"}), "409 carried-out")
+
+
+class OrdersOf0de1563(OrdersOfCcb6520):
+    fixture = "0de1563/proxy"
 
 
 class OrdersOfD6d4f8b(Orders):

@@ -83,3 +83,7 @@ class ReadersOf181e1ff(Readers):
 
 class ReadersOfCcb6520(Readers):
     fixture = "ccb6520/readers"
+
+
+class ReadersOf0de1563(Readers):
+    fixture = "0de1563/readers"
