@@ -35,6 +35,7 @@
 //! For asynchronous work on any runtime, use [`run_async`](DedupTable::run_async); see the
 //! [`asynchronous`] module.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(not(feature = "capi-core"), deny(unsafe_code))]
 // Helpers that only some features use are compiled unconditionally, so dead code is reported only
 // in a build with all features.
