@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks the manual: its examples print what it says, and its links and the paths in source comments exist.
 
-    scripts/check_docs.py [--lib-dir DIR] [PAGE...]
+    scripts/check_docs.py [--lib-dir DIR | --links] [PAGE...]
 
 Every C, C++ and Python block is an example, and the code block after it, with the language `output`, has what it must
 print. A Rust block is an example if such a block follows it; src/lib.rs runs the others as documentation tests.
@@ -14,9 +14,9 @@ comment with only a file name, such as `# shop.py`.
 
 Tests cite the manual as docs/PAGE.md#HEADING, and each such heading must exist.
 
-Every flag of the `onceflight` command must appear in its subcommand's reference.
+docs/commands.md must equal the help of the `onceflight` command; scripts/command_reference.py rewrites it.
 
-DIR (target/release) must contain libonceflight.so and libonceflight.rlib.
+DIR (target/release) must contain libonceflight.so, libonceflight.rlib and the command. --links needs no build.
 """
 
 from __future__ import annotations
@@ -29,9 +29,12 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import cache
 from itertools import zip_longest
 from pathlib import Path
 from typing import NamedTuple
+
+import command_reference
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = [
@@ -40,11 +43,12 @@ PAGES = [
     *sorted((ROOT / "examples").rglob("README.md")),
     *sorted((ROOT / "docs").rglob("*.md")),
 ]
+SUMMARY = ROOT / "docs" / "SUMMARY.md"
 PYTHON = ROOT / "target" / "tools" / "bin" / "python"  # has the libraries that examples import
 
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(f"{BLOCK.pattern}|`[^`\n]*`", BLOCK.flags)
-LINK = re.compile(r"\]\(([^)\s]+)\)")
+LINK = re.compile(r'\]\(([^)\s]+)(?: "[^"]*")?\)')
 PATH = re.compile(r"\b(?:src|tests|ffi-tests|docs|examples|python/onceflight)/[\w./-]+\.(?:rs|py|md|sh|sql|lua|txt)\b")
 CITATION = re.compile(r"\b(docs/[\w./-]+\.md)#([\w-]+)")
 FILE_NAME = re.compile(r"(?://|#|/\*) (\w[\w/-]*\.\w+)(?: \*/)?\n")
@@ -52,19 +56,6 @@ FILE_NAME = re.compile(r"(?://|#|/\*) (\w[\w/-]*\.\w+)(?: \*/)?\n")
 CARGO_ADD = re.compile(r"^cargo add .*|(?<=`)cargo\s+add\s[^`]*", re.MULTILINE)
 CRATE_NAME = re.compile(r"^(?:cargo add )?([\w-]+)", re.MULTILINE)
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
-FLAG = re.compile(r"--\w[\w-]*")
-MAN_SUBCOMMAND = re.compile(r'^\.SH "ONCEFLIGHT (\w+)"$', re.MULTILINE)
-MAN_FLAG = re.compile(rf"^\.TP\n.*?\\fB({FLAG.pattern})", re.MULTILINE)
-
-# These pages in docs/ are the reference of each subcommand that has flags.
-REFERENCES = {
-    "run": ["reference/run.md"],
-    "proxy": ["reference/proxy.md", "reference/coalescing.md"],
-    "check": ["http.md"],
-    "inspect": ["operating.md"],
-    "evict": ["operating.md"],
-    "purge": ["operating.md"],
-}
 
 WARNINGS = ["-Wall", "-Wextra", "-Wpedantic", "-Werror"]
 COMPILERS = {"c": ["gcc", "-std=c11", *WARNINGS], "cpp": ["g++", "-std=c++17", *WARNINGS]}
@@ -188,10 +179,18 @@ def fault_of(example: Example, lib_dir: Path) -> str | None:
     return f"it printed\n{printed}"
 
 
+@cache
 def anchors(page: Path) -> set[str]:
     """The names that GitHub gives to the headings of a page."""
     headings = HEADING.findall(BLOCK.sub("", page.read_text(encoding="utf-8")))
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@cache
+def site_pages() -> set[Path]:
+    """The site contains only the table of contents and the pages that it names."""
+    links = LINK.findall(SUMMARY.read_text(encoding="utf-8"))
+    return {SUMMARY, *((SUMMARY.parent / link).resolve() for link in links)}
 
 
 def broken_links(page: Path) -> Iterator[str]:
@@ -206,6 +205,8 @@ def broken_links(page: Path) -> Iterator[str]:
             yield f"{place(page, text, found.start())}: {found[1]} leads nowhere"
         elif target.is_dir():
             yield f"{place(page, text, found.start())}: {found[1]} is a directory, which has no page on the site"
+        elif target.suffix == ".md" and target not in site_pages():
+            yield f"{place(page, text, found.start())}: {found[1]} is missing from docs/SUMMARY.md"
 
 
 def unpublished(page: Path) -> Iterator[str]:
@@ -220,11 +221,8 @@ def unpublished(page: Path) -> Iterator[str]:
 
 
 def unlisted_pages() -> Iterator[str]:
-    """The site contains only the pages that its table of contents names."""
-    summary = ROOT / "docs" / "SUMMARY.md"
-    listed = {(summary.parent / link).resolve() for link in LINK.findall(summary.read_text(encoding="utf-8"))}
     for page in PAGES:
-        if page != summary and page not in listed:
+        if page not in site_pages():
             yield f"{page.relative_to(ROOT)} is missing from docs/SUMMARY.md"
 
 
@@ -248,34 +246,33 @@ def broken_citations() -> Iterator[str]:
                 yield f"{place(source, text, found.start())}: {found[0]} leads nowhere"
 
 
-def undocumented_flags() -> Iterator[str]:
-    """Takes the flags from the man page, which a test of the command keeps current."""
-    man_page = (ROOT / "packaging" / "onceflight.1").read_text(encoding="utf-8").replace("\\-", "-")
-    sections = MAN_SUBCOMMAND.split(man_page)[1:]
-    flags = {
-        name.lower(): set(MAN_FLAG.findall(text)) - {"--help"} for name, text in zip(sections[::2], sections[1::2])
-    }
-    for subcommand in sorted({*flags, *REFERENCES}):
-        if subcommand in REFERENCES and not flags.get(subcommand):
-            yield f"the man page has no flags for `onceflight {subcommand}`"
-            continue
-        pages = REFERENCES.get(subcommand, [])
-        reference = "\n".join((ROOT / "docs" / page).read_text(encoding="utf-8") for page in pages)
-        for flag in sorted(flags[subcommand] - set(FLAG.findall(reference))):
-            yield f"`onceflight {subcommand} {flag}` is missing from its reference: {pages}"
+def outdated_commands(program: Path) -> Iterator[str]:
+    if not program.exists():
+        yield f"docs/commands.md cannot be checked without {program}: build it with `--features cli`"
+    elif command_reference.PAGE.read_text(encoding="utf-8") != command_reference.render(program):
+        yield f"docs/commands.md differs from the help: run `scripts/command_reference.py {program}`"
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
     parser.add_argument("--lib-dir", type=Path, default=target / "release", help="where the built libraries are")
+    parser.add_argument("--links", action="store_true", help="check only links, paths and cited headings")
     parser.add_argument("pages", nargs="*", type=Path, metavar="PAGE", help="all of them, if none is named")
     options = parser.parse_args()
     pages = [page.resolve() for page in options.pages] or PAGES
     lib_dir = options.lib_dir.resolve()
 
-    faults = [link for page in pages for link in broken_links(page)]
-    faults += [*unpublished(PAGES[0]), *unlisted_pages(), *missing_files(), *broken_citations(), *undocumented_flags()]
+    linking_pages = pages if options.pages else sorted({*PAGES, *filter(Path.exists, site_pages())})
+    faults = [link for page in linking_pages for link in broken_links(page)]
+    faults += [*unlisted_pages(), *missing_files(), *broken_citations()]
+    if options.links:
+        print("\n".join(faults) or "no broken links")
+        return 1 if faults else 0
+
+    faults += unpublished(PAGES[0])
+    if command_reference.PAGE in pages:
+        faults += outdated_commands(lib_dir / "onceflight")
     found = [example for page in pages for example in examples(page)]
     passed = 0
     with ThreadPoolExecutor(2 * (os.cpu_count() or 1)) as threads:

@@ -6,16 +6,15 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/site-tools")
-mdbook=0.5.2 mermaid=0.17.0 pdoc=16.0.0
+mdbook=0.5.2 pdoc=16.0.0
 
 scripts/setup.sh docs
 
-if [[ ! -x $tools/native/bin/mdbook-mermaid ]]; then
+if [[ ! -x $tools/native/bin/mdbook ]]; then
     if command -v micromamba >/dev/null; then
-        micromamba create -q -y -p "$tools/native" --override-channels -c conda-forge \
-            "mdbook=$mdbook" "mdbook-mermaid=$mermaid" doxygen
+        micromamba create -q -y -p "$tools/native" --override-channels -c conda-forge "mdbook=$mdbook" doxygen
     else
-        cargo install --locked --root "$tools/native" "mdbook@$mdbook" "mdbook-mermaid@$mermaid"
+        cargo install --locked --root "$tools/native" "mdbook@$mdbook"
     fi
 fi
 
