@@ -11,6 +11,7 @@ from test_memory_limit import LENGTH, Item, Limits
 
 from onceflight import Table
 from onceflight._values.names import encode_argument, to_name
+from onceflight._values.sizes import size_of
 
 from stores import Sqlite
 
@@ -40,6 +41,12 @@ class Sizes(Limits):
         for name, work in works.items():
             with self.subTest(name):
                 self.assert_limit_holds(work, pyarrow.total_allocated_bytes)
+
+    def test_items_of_overlapping_views_count_once(self):
+        texts = numpy.array([f"{number:1000}" for number in range(100)], object)
+        for indirect in (True, False):
+            size, _ = size_of([texts[start:] for start in range(20)], indirect=indirect)
+            self.assertAlmostEqual(size / 100_000, 1, delta=0.2)
 
 
 class Keys(unittest.TestCase):
