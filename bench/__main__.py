@@ -1,4 +1,4 @@
-"""Builds and runs the benchmarks, and regenerates docs/benchmarks.md and the README's figures.
+"""Builds and runs the benchmarks, and regenerates the benchmark pages and the README's figures.
 
 Run `python3 -m bench` in the repository's root. Without a step, it runs build, measure and page in that order.
 """

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import re
 import sys
+from functools import partial
 
-from bench.page import blocks, plots
+from bench.page import blocks, comparisons, plots
 from bench.page.data import Data
 from bench.suite import results
 from bench.suite.workspace import ROOT, Workspace
 
-PAGES = ["README.md", "docs/benchmarks.md"]
+PAGES = ["README.md", *(f"docs/{page}" for page in comparisons.SECTIONS)]
 BLOCK = re.compile(r"(<!-- generated: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
@@ -24,18 +25,18 @@ def main() -> None:
     runs = results.read(workspace.data)
     missing: set[str] = set()
 
-    def generate(block: re.Match[str]) -> str:
+    def generate(page: str, block: re.Match[str]) -> str:
         # Each block gets its own view, which records the measurements that the block cites.
         data, name = Data(runs), block[2]
         if name in plots.PLOTS:
-            text = plots.embed(name, data, workspace.data.parent, workspace.previews)
+            text = plots.embed(name, data, workspace.data.parent, workspace.previews, workspace.output / page)
         else:
             text = blocks.BLOCKS[name](data)
         missing.update(data.missing)
         return f"{block[1]}\n{text}\n\n{block[3]}"
 
     for page in PAGES:
-        text = BLOCK.sub(generate, (ROOT / page).read_text(encoding="utf-8"))
+        text = BLOCK.sub(partial(generate, page), (ROOT / page).read_text(encoding="utf-8"))
         (workspace.output / page).write_text(text, encoding="utf-8")
         print(f"wrote {workspace.output / page}")
     print(f"PNG previews of the plots are in {workspace.previews}")

@@ -35,6 +35,8 @@ SCALES: dict[str, list[tuple[float, str]]] = {
     "us": [(1e6, " s"), (1e3, " ms"), (1, " µs")],
     "us/s": [(1e4, "% of a core")],
     "ms": [(1, " ms")],
+    "s": [(1, " s")],
+    "kB": [(1, " kB")],
     "M/s": [(1, " million/s")],
     "1/s": [(1, "/s")],
     "%": [(1, "%")],
@@ -42,7 +44,7 @@ SCALES: dict[str, list[tuple[float, str]]] = {
     "calls": [(1, "")],
 }
 # Counts are exact, whereas a third digit of a time would be noise.
-EXACT = {" bytes", ""}
+EXACT = {" bytes", " kB", ""}
 
 
 class Data:

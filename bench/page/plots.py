@@ -1,4 +1,4 @@
-"""The plots of docs/benchmarks.md. Points are medians, and whiskers span the rounds."""
+"""The plots of the benchmark pages. Points are medians, and whiskers span the rounds."""
 
 from __future__ import annotations
 
@@ -115,8 +115,8 @@ PLOTS: dict[str, tuple[str, Callable[[Any, Data], None]]] = {
 }
 
 
-def embed(block: str, data: Data, directory: Path, previews: Path) -> str:
-    """Writes a plot as SVG, and as PNG for inspection. Returns the Markdown that shows it."""
+def embed(block: str, data: Data, directory: Path, previews: Path, page: Path) -> str:
+    """Writes a plot as SVG, and as PNG for inspection. Returns the Markdown that shows it on the page."""
     title, draw = PLOTS[block]
     name = block.removesuffix("-plot")
     figure = Figure(figsize=(9.5, 4), layout="constrained")
@@ -128,4 +128,4 @@ def embed(block: str, data: Data, directory: Path, previews: Path) -> str:
     previews.mkdir(parents=True, exist_ok=True)
     figure.savefig(directory / f"{name}.svg", metadata={"Date": None})
     figure.savefig(previews / f"{name}.png")
-    return f"![{title}](benchmarks/{name}.svg)"
+    return f"![{title}]({directory.relative_to(page.parent) / name}.svg)"

@@ -14,6 +14,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from bench.suite import footprint
 from bench.suite.parts import PARTS
 from bench.suite.workspace import LANG, ROOT, TARGET, Workspace
 
@@ -30,10 +31,10 @@ def run(workspace: Workspace, names: list[str], lib_dir: Path | None) -> None:
     """Builds what the named parts need, or what all parts need."""
     names = names or list(PARTS)
     rust_parts = [PARTS[name] for name in names if PARTS[name].rust]
-    needs_product = len(rust_parts) < len(names)
-    required = (COMPILERS if needs_product else {}) | (PROXY_TOOLS if "proxy" in names else {})
+    needs_product = any(not PARTS[name].rust for name in names if name != "footprint")
+    required = (COMPILERS if "native" in names else {}) | (PROXY_TOOLS if "proxy" in names else {})
     missing = [package for program, package in required.items() if not shutil.which(program)]
-    if needs_product and not ASIO_HEADER.exists():
+    if "native" in names and not ASIO_HEADER.exists():
         missing.append("libasio-dev")
     if missing:
         sys.exit(f"bench: install these packages first: {' '.join(missing)}")
@@ -64,7 +65,10 @@ def run(workspace: Workspace, names: list[str], lib_dir: Path | None) -> None:
                 execute(*cargo, "--features", "cli", "--bin", "onceflight")
             shutil.copy((lib_dir or TARGET / profile) / "onceflight", built)
         shutil.copytree(ROOT / "python/onceflight", built / "python/onceflight", ignore=shutil.ignore_patterns("*.pyc"))
+    if "native" in names:
         compile_native(built)
+    if "footprint" in names:
+        footprint.prepare(built)
     workspace.manifest.write_text(json.dumps(describe(workspace) | {"parts": " ".join(names)}), encoding="utf-8")
 
 
@@ -91,7 +95,7 @@ def describe(workspace: Workspace) -> dict[str, str]:
     built = workspace.built
     digest = hashlib.sha256()
     programs = [built / name for name in ("libonceflight.so", "onceflight", "bench") if (built / name).exists()]
-    for path in sorted([*programs, *built.rglob("*.py"), *ROOT.glob("include/*.h*")]):
+    for path in sorted([*programs, *built.rglob("*.py"), *built.rglob("*.rs"), *ROOT.glob("include/*.h*")]):
         digest.update(path.read_bytes())
     modified = " with uncommitted changes" if output_of("git", "status", "--porcelain", *SOURCES) else ""
     return {

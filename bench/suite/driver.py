@@ -6,7 +6,7 @@ import signal
 import sys
 from pathlib import Path
 
-from bench.suite import job, languages, proxy
+from bench.suite import footprint, job, languages, proxy
 from bench.suite.rounds import Recorder
 from bench.suite.workspace import Workspace
 
@@ -14,6 +14,8 @@ PARTS = {
     "native": languages.native,
     "python": languages.python,
     "arguments": languages.python_arguments,
+    "results": languages.python_results,
+    "footprint": footprint.measure,
     "redis": languages.python_with_redis,
     "job": job.measure,
     "proxy": proxy.measure,

@@ -28,7 +28,7 @@ class Part(NamedTuple):
     needs_servers: bool = False
 
 
-# A part may also use the time that earlier parts have left. The budgets add up to 50 minutes, so that a slow machine
+# A part may also use the time that earlier parts have left. The budgets add up to 56 minutes, so that a slow machine
 # can repeat its noisy rounds.
 PARTS = {
     "stampede": Part(120, "stampede"),
@@ -41,6 +41,8 @@ PARTS = {
     "growth": Part(240, "growth"),
     "python": Part(600),
     "arguments": Part(60),
+    "results": Part(60),
+    "footprint": Part(300),
     "redis": Part(90, needs_servers=True),
     "stores": Part(360, "leader follower", needs_servers=True),
     "job": Part(105, needs_servers=True),

@@ -56,7 +56,7 @@ class Recorder:
                 self._write(Measurement(benchmark, name, threads, n, unit, samples, taken - len(used)))
 
     def record_count(self, benchmark: str, contestant: str, n: int, unit: str, value: float) -> None:
-        """Records a figure that does not depend on machine load, and so needs no rounds."""
+        """Records a figure that hardly depends on machine load, and so needs no rounds."""
         print(f"\n{benchmark}, {unit}")
         self._write(Measurement(benchmark, contestant, 1, n, unit, [value], 0))
 
