@@ -52,12 +52,15 @@ def plain_size_of(value):
         queue += inner
         if isinstance(part, dict) and len(part) > MAX_SHARED_KEYS:
             queue += part.keys()
-        if isinstance(part, (Value, Node)) and dict not in map(type, inner):
-            small += 8 * len(inner) + 16  # ``getsizeof`` omits the array of attributes.
         if sys.getsizeof(part) >= BLOCK:
             blocks[id(part)] = sys.getsizeof(part)
         else:
             small += sys.getsizeof(part)
+    for kind in (Value, Node):  # ``getsizeof`` omits the array of attributes.
+        objects = [part for part in seen.values() if isinstance(part, kind)]
+        attributes = gc.get_referents(*objects)
+        if dict not in map(type, attributes):
+            small += 8 * len(attributes) + 16 * len(objects)
     return small, blocks
 
 
