@@ -85,7 +85,7 @@ def build(workspace: Workspace, target: str, features: str) -> Cost:
     """Builds and runs the program. Returns its size and the CPU time of the build."""
     profile = [] if workspace.quick else ["--release"]
     command = ["cargo", "build", "--frozen", *profile, "--features", features, "--target-dir", target]
-    environment = os.environ | {"RUSTC_WRAPPER": ""}  # A compiler cache would hide the time.
+    environment = os.environ | {"RUSTC_WRAPPER": "", "CARGO_INCREMENTAL": "0"}  # A cache would hide the time.
     start = cpu_seconds_of_children()
     subprocess.run(command, cwd=workspace.built / "footprint", env=environment, check=True)
     seconds = cpu_seconds_of_children() - start
