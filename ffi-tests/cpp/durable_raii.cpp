@@ -73,6 +73,29 @@ void run_does_the_work_once()
     }
 }
 
+void scopes_separate_equal_keys()
+{
+    const auto key = new_key();
+    const auto options = Options().completed_ttl(1h);
+    const std::string scopes[] = {"north", "south", std::string("north\0east", 10)};
+    for (const auto role : {Role::led, in_memory() ? Role::led : Role::replayed}) {
+        for (const auto &scope : scopes) {
+            const auto answer = Table::open(url, options, scope).run(key, [&] { return scope; });
+            CHECK(answer.role() == role && answer.body() == scope);
+        }
+    }
+    // The caller's options still have the default scope, which is the empty one.
+    CHECK(Table::open(url, options).run(key, [] { return "default"; }).body() == "default");
+    if (!in_memory())
+        CHECK(Table::open(url, options, {}).run(key, [] { return "never made"; }).body() == "default");
+}
+
+void scoped_table_has_its_options()
+{
+    const auto table = Table::open(url, Options().max_key_len(4), "north");
+    EXPECT(ONCEFLIGHT_E_TOO_LARGE, thrown([&] { table.run("order 7", [] {}); }));
+}
+
 void store_rejects_object_before_work_runs()
 {
     if (in_memory())
@@ -281,6 +304,8 @@ int main(int argc, char **argv)
     REQUIRE(argc == 2);
     url = argv[1];
     RUN(run_does_the_work_once);
+    RUN(scopes_separate_equal_keys);
+    RUN(scoped_table_has_its_options);
     RUN(store_rejects_object_before_work_runs);
     RUN(oversized_result_is_not_recomputed);
     RUN(python_not_kept_record_is_not_recomputed);

@@ -84,6 +84,8 @@ void invalid_option_fails_table_creation()
     CHECK(!table && std::string_view(table.error().what()).find("0 ms") != std::string_view::npos);
     EXPECT(ONCEFLIGHT_E_INVALID, code(Table::open("memory:", Options().offer(-1s))));
     EXPECT(ONCEFLIGHT_E_INVALID, code(Table::open("nowhere:")));
+    EXPECT(ONCEFLIGHT_E_INVALID, code(Table::open("memory:", wrong, "north")));
+    EXPECT(ONCEFLIGHT_E_TOO_LARGE, code(Table::open("memory:", Options(), std::string(1025, 's'))));
     EXPECT(ONCEFLIGHT_E_INVALID, code(Sessions::create(SessionLimits().timeout(-1s))));
     CHECK(Duration(std::chrono::hours::max() - 1h) == forever);
 }
