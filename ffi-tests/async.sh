@@ -5,9 +5,9 @@
 #   clang   runs the tests of the dispatcher and of async_run with clang
 #   plugin  unloads plugins that have called async_run
 #   paused  runs the dispatcher while a private Redis is paused
-#   grpc    runs the gRPC example
-#   drogon  runs the Drogon example, and the tests of async_run with a newer GCC and Asio. Debian 12 has no Drogon, so
-#           this step bootstraps Debian 13 in the target directory, which needs root.
+#   grpc    runs the gRPC example and its tests
+#   drogon  runs the Drogon example and its test, and the tests of async_run with a newer GCC and Asio. Debian 12 has no
+#           Drogon, so this step bootstraps Debian 13 in the target directory, which needs root.
 #
 # `scripts/setup.sh nightly` installs the packages.
 set -uo pipefail
@@ -58,7 +58,10 @@ step_paused() (
 )
 
 step_grpc() {
-    cp -r "$root/examples/cpp/grpc" "$work" && make -s -B -C "$work/grpc" && $limit "$work/grpc/server"
+    cp -r "$root/examples/cpp/grpc" "$work" && make -s -B -C "$work/grpc" && $limit "$work/grpc/server" || return
+    # shellcheck disable=SC2046 # Each flag is a separate word.
+    g++ -std=c++17 $warnings -pthread -I"$work/grpc" "$root/ffi-tests/cpp/grpc_example.cpp" "$work"/grpc/*.pb.cc \
+        $(pkg-config --cflags --libs onceflight grpc++ protobuf) -o "$work/grpc_example" && "$work/grpc_example"
 }
 
 step_drogon() {
@@ -75,6 +78,9 @@ step_drogon() {
         cd /root
         $command
         $limit ./drogon_server
+        ${command//drogon_server/cpp/drogon_example} $warnings -I.
+        cpp/drogon_example TERM
+        cpp/drogon_example INT
         c++ -std=c++20 $warnings cpp/asio.cpp -lonceflight -o asio
         ./asio memory:"
 }

@@ -1,5 +1,6 @@
 // A Drogon server with an adapter for its coroutines, `SharedRun`, which you can copy. The server
-// sends itself 50 requests, and checks that they cause one database query.
+// sends itself 50 requests, and checks that they cause one database query. After SIGTERM, it answers
+// the requests that it has accepted before it exits.
 //
 //     c++ -std=c++20 drogon_server.cpp -ldrogon -ltrantor $(pkg-config --cflags --libs onceflight jsoncpp) -o drogon_server
 #include <drogon/drogon.h>
@@ -66,8 +67,37 @@ struct Row {
 };
 
 const onceflight::Table prices(onceflight::Options().completed_ttl(10min));
-std::optional<onceflight::Dispatcher> dispatcher;
+const onceflight::Dispatcher dispatcher;
 std::atomic<int> queries{0};
+std::atomic<int> active_requests{0};
+std::atomic<bool> is_stopping{false};
+
+// Delays the shutdown while a request handler runs.
+struct ActiveRequest {
+    ActiveRequest() { ++active_requests; }
+    ActiveRequest(const ActiveRequest &) = delete;
+    ~ActiveRequest()
+    {
+        // The decrement is queued, because Drogon sends the response after the handler has returned.
+        trantor::EventLoop::getEventLoopOfCurrentThread()->queueInLoop([] { --active_requests; });
+    }
+};
+
+// Drogon calls this function inside a signal handler, so it only sets a flag.
+void stop()
+{
+    is_stopping = true;
+}
+
+// The work and the dispatcher's handlers use the event loops, which `quit` destroys. The server
+// therefore quits only after its last request has ended.
+void quit_when_drained()
+{
+    if (is_stopping && active_requests == 0)
+        drogon::app().quit();
+    else
+        drogon::app().getLoop()->runAfter(50ms, quit_when_drained);
+}
 
 // This function simulates a database client. A real query needs a timeout.
 drogon::Task<Row> query_database(std::string item)
@@ -81,9 +111,14 @@ drogon::Task<Row> query_database(std::string item)
 
 drogon::Task<drogon::HttpResponsePtr> get_price(drogon::HttpRequestPtr, std::string item)
 {
-    const auto query = [&] { return query_database(item); };
-    const auto row = co_await SharedRun<Row>(*dispatcher, prices, item, query);
+    const ActiveRequest active;
     const auto response = drogon::HttpResponse::newHttpResponse();
+    if (is_stopping) {
+        response->setStatusCode(drogon::k503ServiceUnavailable);
+        co_return response;
+    }
+    const auto query = [&] { return query_database(item); };
+    const auto row = co_await SharedRun<Row>(dispatcher, prices, item, query);
     response->setBody(std::to_string(row->cents));
     co_return response;
 }
@@ -103,12 +138,8 @@ void fetch_price()
             return;
         }
         correct += result == drogon::ReqResult::Ok && response->body() == "350";
-        if (++finished == request_count) {
-            // The dispatcher's handlers use the event loops, which `quit` destroys. A real server
-            // first stops calling the dispatcher, and lets its running queries end.
-            dispatcher.reset();
-            drogon::app().quit();
-        }
+        if (++finished == request_count)
+            stop();
     });
 }
 
@@ -116,8 +147,9 @@ void fetch_price()
 
 int main()
 {
-    dispatcher.emplace();
     auto &app = drogon::app();
+    app.setTermSignalHandler(stop).setIntSignalHandler(stop);
+    app.registerBeginningAdvice(quit_when_drained);
     app.registerHandler("/prices/{item}", &get_price, {drogon::Get});
     app.registerBeginningAdvice([] {
         for (int i = 0; i < request_count; ++i)
