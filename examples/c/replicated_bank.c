@@ -19,28 +19,31 @@ typedef struct {
     uint64_t now_ms;
     const char *client;
     enum operation operation;
-    const char *nonce;    /* Identifies a registration. */
-    uint64_t incarnation; /* For a deposit: the result of the registration. */
+    const char *nonce;     /* Identifies a registration. */
+    uint64_t *incarnation; /* A real entry contains the number itself. */
     uint64_t seq, ack;
     int account;
     int64_t amount;
 } entry;
 
+/* The incarnations that the clients receive when they register. */
+static uint64_t alice, bob;
+
 static const entry LOG[] = {
-    {1000, "alice", REGISTER, "4f1c", 0, 0, 0, 0, 0},
-    {1010, "bob", REGISTER, "a2e8", 0, 0, 0, 0, 0},
-    {1020, "alice", DEPOSIT, NULL, 1, 1, 0, 0, 100},
-    {1030, "alice", DEPOSIT, NULL, 1, 1, 0, 0, 100}, /* A retry after a timeout. */
-    {1040, "bob", DEPOSIT, NULL, 2, 1, 0, 1, 70},
-    {1050, "alice", REGISTER, "4f1c", 0, 0, 0, 0, 0}, /* A retry. */
-    {1060, "alice", DEPOSIT, NULL, 1, 3, 2, 0, 5},    /* It overtook request 2. */
-    {1070, "alice", DEPOSIT, NULL, 1, 2, 2, 1, -30},
-    {1080, "bob", DEPOSIT, NULL, 2, 1, 0, 1, 70}, /* A retry that went to a new leader. */
-    {1090, "alice", DEPOSIT, NULL, 1, 3, 2, 0, 5},
-    {1100, "alice", DEPOSIT, NULL, 1, 1, 0, 0, 100}, /* A duplicate of an acknowledged request. */
-    {1110, "bob", DEPOSIT, NULL, 2, 2, 2, 1, -500},  /* It fails, because the balance is too low. */
-    {1120, "alice", DEPOSIT, NULL, 1, 4, 4, 1, 900},
-    {1130, "bob", DEPOSIT, NULL, 2, 2, 2, 1, -500}, /* The retry gets the same failure. */
+    {1000, "alice", REGISTER, "4f1c", &alice, 0, 0, 0, 0},
+    {1010, "bob", REGISTER, "a2e8", &bob, 0, 0, 0, 0},
+    {1020, "alice", DEPOSIT, NULL, &alice, 1, 0, 0, 100},
+    {1030, "alice", DEPOSIT, NULL, &alice, 1, 0, 0, 100}, /* A retry after a timeout. */
+    {1040, "bob", DEPOSIT, NULL, &bob, 1, 0, 1, 70},
+    {1050, "alice", REGISTER, "4f1c", &alice, 0, 0, 0, 0}, /* A retry. */
+    {1060, "alice", DEPOSIT, NULL, &alice, 3, 2, 0, 5},    /* It overtook request 2. */
+    {1070, "alice", DEPOSIT, NULL, &alice, 2, 2, 1, -30},
+    {1080, "bob", DEPOSIT, NULL, &bob, 1, 0, 1, 70}, /* A retry that went to a new leader. */
+    {1090, "alice", DEPOSIT, NULL, &alice, 3, 2, 0, 5},
+    {1100, "alice", DEPOSIT, NULL, &alice, 1, 0, 0, 100}, /* A duplicate of an acknowledged request. */
+    {1110, "bob", DEPOSIT, NULL, &bob, 2, 2, 1, -500},    /* It fails, because the balance is too low. */
+    {1120, "alice", DEPOSIT, NULL, &alice, 4, 4, 1, 900},
+    {1130, "bob", DEPOSIT, NULL, &bob, 2, 2, 1, -500}, /* The retry gets the same failure. */
 };
 #define ENTRIES ((int)(sizeof LOG / sizeof *LOG))
 
@@ -59,9 +62,8 @@ static void fail(const char *call, int32_t code)
 /* Only the leader would send the incarnation to the client. */
 static void register_client(replica *self, const entry *e)
 {
-    uint64_t incarnation;
     int32_t code = onceflight_sessions_register(self->sessions, (const uint8_t *)e->client, strlen(e->client),
-                                                (const uint8_t *)e->nonce, strlen(e->nonce), e->now_ms, &incarnation);
+                                                (const uint8_t *)e->nonce, strlen(e->nonce), e->now_ms, e->incarnation);
     if (code != ONCEFLIGHT_OK)
         fail("register", code);
 }
@@ -73,7 +75,7 @@ static void deposit(replica *self, const entry *e)
     onceflight_response *reply;
     char balance[32];
     int32_t status;
-    int32_t code = onceflight_sessions_begin(self->sessions, client, client_len, e->incarnation, e->seq, e->ack, NULL,
+    int32_t code = onceflight_sessions_begin(self->sessions, client, client_len, *e->incarnation, e->seq, e->ack, NULL,
                                              e->now_ms, &reply);
     switch (code) {
     case ONCEFLIGHT_LEAD: /* A failure is recorded too, or a retry could succeed later. */
@@ -82,7 +84,7 @@ static void deposit(replica *self, const entry *e)
         if (status == ACCEPTED)
             self->accounts[e->account] += e->amount;
         snprintf(balance, sizeof balance, "%lld", (long long)self->accounts[e->account]);
-        code = onceflight_sessions_record(self->sessions, client, client_len, e->incarnation, e->seq, status,
+        code = onceflight_sessions_record(self->sessions, client, client_len, *e->incarnation, e->seq, status,
                                           (const uint8_t *)balance, strlen(balance));
         if (code != ONCEFLIGHT_OK)
             fail("record", code);
@@ -128,6 +130,8 @@ int main(void)
     replica first = {NULL, {0, 0}, 0, 0, 0}, late = {NULL, {0, 0}, 0, 0, 0};
     onceflight_response *sessions;
     int32_t code = onceflight_sessions_new(1000, 8, 60000, &first.sessions);
+    if (code == ONCEFLIGHT_OK) /* A new cluster upgrades its empty tables. Snapshots include the upgrade. */
+        code = onceflight_sessions_upgrade(first.sessions);
     if (code != ONCEFLIGHT_OK)
         fail("sessions", code);
 

@@ -137,8 +137,8 @@ class Sessions:
     ) -> SessionResponse:
         """Executes an entry of the log unless it was: ``fn`` gives bytes, or a status and bytes.
 
-        ``seq`` is the client's number for the request, from 1 on; ``ack`` the lowest one that it has no
-        reply of; ``digest`` 16 bytes that tell this payload from another, such as a ``fingerprint``.
+        ``seq`` is the client's number for the request, from 1 on; ``ack`` the lowest one whose reply it
+        still wants; ``digest`` 16 bytes that tell this payload from another, such as a ``fingerprint``.
 
         An exception of fn passes. The request counts as executed, since the state may be half changed:
         ``record`` what it came to before any other change, or a retry gets ``TooLarge``. So it is if fn
@@ -283,16 +283,17 @@ class Sessions:
             check(quick.sessions_set_limits(self._at, byref(limits)))
 
     def upgrade(self) -> None:
-        """From here on, incarnations are unique also after a restore from a backup. A table whose log an earlier release may
-        have begun counts until then. Make this an entry of the log when all replicas have this release: earlier ones can't
-        read a snapshot of such a table.
+        """Switches to incarnations that stay unique after a restore from a backup.
+
+        In a new cluster, call this on every replica's empty table, before the first entry. If the log was started
+        without that call, apply this as a log entry. Releases that lack this method cannot read the table's snapshots
+        afterwards, so replace those first.
         """
         with self._turn:
             check(quick.sessions_upgrade(self._at))
 
     def start_clock(self) -> None:
-        """Call this when the node leads and has applied what was committed before: ``clock`` goes on from the last time in
-        the log."""
+        """Starts ``clock`` at the last timestamp in the log. Call this whenever the node becomes the leader."""
         check(quick.sessions_start_clock(self._at))
 
     def clock(self) -> int:
@@ -313,7 +314,7 @@ class Sessions:
         return expired.value
 
     def snapshot(self) -> bytes:
-        """All of the table. It belongs into one snapshot with the state that the requests have changed.
+        """Returns the table as bytes. Take it between the same two log entries as the snapshot of your state.
         Replicas that applied the same log give the same bytes.
         """
         written = ResponseHandle()

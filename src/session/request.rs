@@ -67,7 +67,7 @@ impl<'a> SessionRequest<'a> {
     }
 
     /// Acknowledges all replies below `ack`, which the table then discards. Pass the lowest
-    /// sequence number that the client has no reply for, which is at most `seq`. The default, 0,
+    /// sequence number whose reply the client still wants, which is at most `seq`. The default, 0,
     /// acknowledges nothing.
     #[must_use]
     pub fn ack(self, ack: u64) -> Self {

@@ -76,10 +76,12 @@ pub unsafe extern "C" fn onceflight_sessions_set_limits(
 
 /// Switches to incarnations that stay unique even after a restore from a backup.
 ///
-/// If an older release may have started the table's log, incarnations come from a plain counter
-/// until this function is called. Call this function while applying a log entry, and only after all
-/// replicas have been upgraded, because older releases cannot read the table's snapshots
-/// afterwards.
+/// In a new cluster, call this function on every replica's empty table, before the first entry.
+/// Otherwise incarnations may come from a plain counter.
+///
+/// If the log was started without that call, call this function only while applying a log entry,
+/// so that all replicas switch at the same point. Releases that lack this function cannot read the
+/// table's snapshots afterwards, so replace those first.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_upgrade(sessions: *mut onceflight_sessions) -> i32 {
     entry(|| {

@@ -24,7 +24,7 @@ pub const ONCEFLIGHT_SEQUENTIAL: u64 = u64::MAX;
 ///   that does not register passes 0. Its request with sequence number 1 then creates the session,
 ///   and if the client sends no `ack`, the window advances with `seq`.
 /// - `seq` is the client's sequence number, starting at 1. Requests may arrive in any order.
-/// - `ack` is the lowest sequence number for which the client has no reply, and is at most `seq`.
+/// - `ack` is the lowest sequence number whose reply the client still wants, and is at most `seq`.
 ///   The responses to lower numbers are discarded. 0 acknowledges nothing.
 /// - `digest` points to 16 bytes that identify the payload, for example from
 ///   onceflight_fingerprint. It may be NULL.
