@@ -208,9 +208,12 @@ impl SessionTable {
     /// Switches [`register`](Self::register) to incarnations that remain unique after a restore
     /// from a backup.
     ///
-    /// If a table's log may have been started by a release that predates this method, the table
-    /// uses plain counters until it is upgraded. Apply this as a log entry after all replicas run
-    /// this version, because older versions cannot read snapshots of the table afterwards.
+    /// In a new cluster, call this on every replica's empty table, before the first entry.
+    /// Otherwise incarnations may come from a plain counter.
+    ///
+    /// If the log was started without that call, apply this as a log entry, so that all replicas
+    /// switch at the same point. Releases that lack this method cannot read the table's snapshots
+    /// afterwards, so replace those first.
     ///
     /// # Errors
     /// [`Invalid`](ErrorKind::Invalid): a request is still in progress.

@@ -102,8 +102,8 @@ impl fmt::Debug for Snapshot {
 }
 
 impl SessionTable {
-    /// Takes a snapshot that can be written later. This copies one pointer per 32 sessions. Store
-    /// the snapshot together with the rest of the state machine.
+    /// Takes a snapshot that can be written later. This copies one pointer per 32 sessions. Take
+    /// it between the same two log entries as the snapshot of your state, and store both together.
     ///
     /// # Errors
     /// [`Invalid`](crate::ErrorKind::Invalid): a request is still in progress.
