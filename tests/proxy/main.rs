@@ -40,4 +40,5 @@ mod server;
 mod settings;
 mod tls;
 mod truncation;
+mod unread;
 mod visitors;

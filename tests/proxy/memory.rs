@@ -15,15 +15,15 @@ use crate::idempotency::{HOST, pay, problem};
 use crate::raw::Client;
 use crate::server::text;
 
-const MB: usize = 1_000_000;
+pub const MB: usize = 1_000_000;
 
 /// Two bodies of 1 MB fit, but a quarter of the budget is reserved for keyed responses.
-const FLAGS: [&str; 6] =
+pub const FLAGS: [&str; 6] =
     ["--max-body", "1000000", "--max-body-memory", "2000000", "--admin", "127.0.0.1:0"];
 
 /// Starts a backend that responds with as many bytes as the query specifies. `/held` waits for a
 /// signal.
-fn sized_backend() -> (Backend, Sender<()>) {
+pub fn sized_backend() -> (Backend, Sender<()>) {
     let (resume, resumed) = mpsc::channel();
     let resumed = Mutex::new(resumed);
     let backend = Backend::start(move |nth, request| {
@@ -38,12 +38,12 @@ fn sized_backend() -> (Backend, Sender<()>) {
     (backend, resume)
 }
 
-fn used(proxy: &Proxy) -> usize {
+pub fn used(proxy: &Proxy) -> usize {
     usize::try_from(metric(proxy, "onceflight_body_bytes")).unwrap()
 }
 
 /// Waits until this much memory is in use. The proxy detects disconnects asynchronously.
-fn wait_for_use(proxy: &Proxy, bytes: usize) {
+pub fn wait_for_use(proxy: &Proxy, bytes: usize) {
     wait_until(&format!("a use of {bytes} bytes"), || used(proxy) == bytes);
 }
 
@@ -205,6 +205,15 @@ fn slow_downloads_reject_new_keys_but_started_ones_are_stored() {
     drop(replay);
     wait_for_use(&proxy, 0);
     assert_eq!(backend.seen(), 3);
+}
+
+#[test]
+fn unread_http1_response_releases_its_memory() {
+    let (backend, _) = sized_backend();
+    let flags = ["--max-body", "25000000", "--client-timeout-ms", "1000", "--admin", "127.0.0.1:0"];
+    let proxy = Proxy::for_backend(&backend, &flags);
+    let _download = stalled_download(&proxy, "1");
+    wait_for_use(&proxy, 0);
 }
 
 #[test]
