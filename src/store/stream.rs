@@ -28,6 +28,9 @@ use super::process_local::ProcessLocal;
 /// Default time for which a call on a reused connection waits for data before it fails.
 const REUSED_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How much of a connection's first data is kept. A server's one-line error fits.
+const MAX_FIRST_BYTES: usize = 64;
+
 pub(super) struct Stream(Layer);
 
 /// The socket, with or without TLS.
@@ -47,8 +50,8 @@ struct Socket {
     is_listening: bool,
     /// How long a call on a reused connection waits for data before it fails.
     reused_timeout: Duration,
-    /// Whether any data has been received.
-    has_received: bool,
+    /// The start of the first data that was received, which can explain a failed TLS handshake.
+    first_bytes: Vec<u8>,
     /// Whether a read failed with a TLS error. If the server rejects the client certificate, the
     /// client may only learn of that from its first read.
     #[cfg_attr(
@@ -75,7 +78,7 @@ impl Stream {
             progress: Progress::new(deadline),
             is_listening: false,
             reused_timeout: REUSED_READ_TIMEOUT,
-            has_received: false,
+            first_bytes: Vec::new(),
             has_tls_error: false,
             timeouts: [None; 2],
         };
@@ -131,7 +134,7 @@ impl Stream {
     /// Returns whether this is a plain-text connection that has received nothing. If the server
     /// closes the connection in this state, the port may require TLS.
     pub fn may_want_tls(&self) -> bool {
-        matches!(&self.0, Layer::Plain(socket) if !socket.has_received)
+        matches!(&self.0, Layer::Plain(socket) if socket.first_bytes.is_empty())
     }
 
     /// Returns whether the last failed read was caused by a TLS error. The Redis parser discards
@@ -233,7 +236,9 @@ impl Read for Socket {
         let read = self.retry_until_deadline(0, TcpStream::set_read_timeout, |mut socket| {
             socket.read(buffer)
         })?;
-        self.has_received |= read > 0;
+        if self.first_bytes.is_empty() {
+            self.first_bytes.extend_from_slice(&buffer[..read.min(MAX_FIRST_BYTES)]);
+        }
         self.progress.arrived(read);
         // While a long request is still being sent, a series of short replies can keep reads from
         // timing out. Acknowledged bytes are therefore counted here too, and not only after a

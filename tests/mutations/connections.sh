@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Mutation tests for the connection that a leader keeps. Each mutation must make the named test fail.
+# Mutation tests for connections to full servers. Each mutation must make the named test fail.
 
 # mutate NAME TEST FILE PERL [FILE PERL]...: TEST must fail after each PERL substitution is applied to its FILE.
 mutate() { mutation "$1" store "leader_connection::$2" "${@:3}"; }
@@ -35,3 +35,17 @@ mutate replicas-not-counted leader_closes_the_last_connection_of_a_redis_with_a_
     's/count\("connected_slaves"\)\.unwrap_or\(0\)/0/'
 mutate cluster-links-not-counted leader_closes_the_last_connection_of_a_redis_cluster src/store/redis/connection.rs \
     's/count\("cluster_connections"\)\.unwrap_or\(0\)/0/'
+
+# Full servers with TLS.
+tls() { mutation "tls-$1" store "tls_connection_limits::$2" "src/store/$3" "$4"; }
+tls redis-never-full burst_shares_the_connection_to_a_full_redis redis/connection.rs \
+    's/Error::full\(detail\)/Error::unavailable(detail)/'
+tls stopped-redis-is-full small_redis_that_stops_behind_a_proxy_fails_fast redis/server.rs 's/reply\.is_ok\(\)/true/'
+tls reply-is-ignored redis_counts_as_full_again_after_a_reply redis/server.rs \
+    's/(self\.settings\.capacity\.record_call.*;)/if reply.is_err() { $1 }/'
+tls large-redis-is-full large_redis_that_stops_behind_a_proxy_fails_fast_without_a_connection redis/capacity.rs \
+    's/spare < AMPLE_CAPACITY/spare < i64::MAX/'
+tls stopped-node-is-full cluster_node_that_stops_behind_a_proxy_fails_fast redis/connection.rs \
+    's/settings\.topology == Topology::Single &&//'
+tls memcached-never-full memcached_with_few_connections_serves_all stream/secure.rs \
+    's/starts_with\(MEMCACHED_IS_FULL\)/starts_with(MEMCACHED_IS_FULL) && false/'

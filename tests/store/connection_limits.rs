@@ -43,7 +43,7 @@ fn follow(leader: &IdempotencyTable, follower: &IdempotencyTable) {
     });
 }
 
-fn assert_all_served(url: &str) {
+pub fn assert_all_served(url: &str) {
     let shop = application(url);
     concurrently(16, |_| order(&shop));
     // The first application stays busy, and each of the others is idle after its orders.

@@ -87,6 +87,8 @@ mod redis_topology;
 mod redis_wire;
 #[cfg(all(feature = "memcached", feature = "redis", feature = "tls"))]
 mod tls;
+#[cfg(all(feature = "stores", feature = "tls"))]
+mod tls_connection_limits;
 
 #[cfg(feature = "sqlite")]
 mod final_purge;

@@ -167,3 +167,16 @@ fn invalid_tls_parameters_are_rejected() {
         assert!(error.to_string().contains(why), "{wrong}: {error}");
     }
 }
+
+#[cfg(feature = "stores")]
+#[test]
+fn role_with_few_connections_serves_all() {
+    let server = Server::start();
+    let authority = Authority::new();
+    server.present(&authority.issue("IP:127.0.0.1"), &authority);
+    server.assert_accepted("require");
+    server.run("CREATE ROLE shop LOGIN CONNECTION LIMIT 5; CREATE SCHEMA AUTHORIZATION shop");
+    let (_, address) = server.0.url.split_once('@').expect("a user");
+    let url = format!("postgres://shop@{address}?sslmode=require");
+    crate::connection_limits::assert_all_served(&url);
+}

@@ -33,7 +33,7 @@ fn redis(files: &Files, client_ca: Option<&Authority>) -> Server {
 }
 
 /// Also returns the TLS port.
-fn redis_with(
+pub fn redis_with(
     (certificate, key): &Files,
     client_ca: Option<&Authority>,
     more: &[&str],

@@ -15,6 +15,10 @@ type Config = std::sync::Arc<rustls::ClientConfig>;
 #[cfg(not(feature = "tls"))]
 type Config = std::convert::Infallible;
 
+/// The error that a full memcached sends in plain text, even on a port with TLS.
+#[cfg(feature = "tls")]
+const MEMCACHED_IS_FULL: &[u8] = b"ERROR Too many open connections";
+
 /// The TLS configuration for new connections.
 #[derive(Clone)]
 pub(in crate::store) struct Tls(Config);
@@ -105,7 +109,8 @@ impl Tls {
         match self.0 {}
     }
 
-    /// Performs the TLS handshake, and returns once it is complete.
+    /// Performs the TLS handshake, and returns once it is complete. The error has the kind
+    /// `ResourceBusy` if the server reports that it is full.
     #[cfg(feature = "tls")]
     pub(super) fn handshake(&self, mut socket: Socket, host: &str) -> io::Result<Layer> {
         let name = host.to_owned().try_into().map_err(io::Error::other)?;
@@ -113,9 +118,13 @@ impl Tls {
         let mut session = rustls::ClientConnection::new(config, name).map_err(io::Error::other)?;
         while session.is_handshaking() {
             session.complete_io(&mut socket).map_err(|error| {
-                if error.kind() == io::ErrorKind::TimedOut && !socket.has_received {
+                if error.kind() == io::ErrorKind::TimedOut && socket.first_bytes.is_empty() {
                     let why = "its response is not TLS; it may not support TLS on this port";
                     return io::Error::new(error.kind(), why);
+                }
+                if socket.first_bytes.starts_with(MEMCACHED_IS_FULL) {
+                    let why = "it has too many open connections";
+                    return io::Error::new(io::ErrorKind::ResourceBusy, why);
                 }
                 explain_tls_error(error)
             })?;
