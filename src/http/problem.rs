@@ -19,6 +19,7 @@ use crate::error::{Error, ErrorKind};
 /// | `ResponseNotKept` | 409 | `response-not-kept` |
 /// | `CarriedOut` | 409 | `carried-out` |
 /// | `RequestTooLarge` | 413 | `request-too-large` |
+/// | `NotAccepted` | a 4xx | `not-accepted` |
 /// | `Unavailable` | 503, `Retry-After` | `unavailable` |
 /// | `Overloaded` | 503, `Retry-After` | `overloaded` |
 /// | `CommitFailed` | 503, `Retry-After` | `commit-failed` |
@@ -85,6 +86,9 @@ pub enum Problem {
     /// A request with this key was executed, but the server can't confirm that the current
     /// caller sent it. The response is therefore withheld.
     CarriedOut,
+    /// The handler has rejected the request that the client is polling for, with this status. The
+    /// handler's own response isn't stored.
+    NotAccepted(StatusCode),
 }
 
 // gRPC clients don't read problem documents, so rejections use these status codes.
@@ -151,6 +155,7 @@ impl Problem {
             Self::OutcomeUnknown => ("outcome-unknown", 409, FAILED_PRECONDITION),
             Self::ResponseNotKept(_) => ("response-not-kept", 409, FAILED_PRECONDITION),
             Self::CarriedOut => ("carried-out", 409, FAILED_PRECONDITION),
+            Self::NotAccepted(status) => ("not-accepted", status.as_u16(), FAILED_PRECONDITION),
             Self::InProgress => ("in-progress", 409, ABORTED),
             Self::Unavailable => ("unavailable", 503, UNAVAILABLE),
             Self::Overloaded => ("overloaded", 503, UNAVAILABLE),
@@ -170,6 +175,7 @@ impl Problem {
             Self::OutcomeUnknown => "It is unknown whether the request was executed",
             Self::ResponseNotKept(_) => "The request was executed, but its response wasn't kept",
             Self::CarriedOut => "A request with this key was carried out",
+            Self::NotAccepted(_) => "The request was not accepted",
             Self::RequestTooLarge { .. } => "The request is too large",
             Self::RequestIncomplete => "The request is incomplete",
             Self::LengthRequired => "The request needs a Content-Length",
@@ -219,6 +225,10 @@ impl Problem {
                 "A request with this key was carried out. Its response is available only to the \
                  credentials that sent it. If you don't find it among your orders, send it again \
                  with a new key."
+            }
+            Self::NotAccepted(_) => {
+                "The application has rejected the request, and its response isn't stored. Check \
+                 the request, and send it again."
             }
             Self::RequestTooLarge { most: max_len, .. } => {
                 return format!(

@@ -25,6 +25,8 @@ USUAL, OFF, OPTIONAL, REQUIRED, KEEP, NOTHING_HAPPENED, MAY_HAVE_HAPPENED = rang
 INCOMPLETE, CARRIED_OUT, LENGTH_REQUIRED, NOT_EXECUTED, NO_RESPONSE = 400, 409, 411, 503, 500
 SHOWS_ERRORS, TELLS_OF_AN_ERROR, HAS_WRITTEN, HAS_FAILED = 1, 2, 4, 8
 ONLY_DATABASE, AT_MOST_ONCE, HAS_BEGUN, BROKE_OFF = 16, 32, 64, 128
+NOT_ACCEPTED = 1000
+"""A reason for `Rules.reject`, to which the view's 4xx is added."""
 NOT_STORED = ctypes.c_size_t(-1).value
 """The length that stands for a body that is too large to store."""
 

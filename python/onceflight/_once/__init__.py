@@ -6,7 +6,8 @@ A framework adapter takes each request through four steps:
 
 1. The adapter reads the caller (``callers``), the payload (``bodies``) and the key. ``naming`` derives the record name.
 2. ``work`` uses ``claims`` to claim that record and the record of any ``lock=``. One request gets the *lead*, the right
-   to run the view. The others wait, and then receive a replay or a rejection from ``responses``.
+   to run the view. The others wait, and then receive a replay or a rejection from ``responses``. A browser that
+   has waited too long gets a page that polls for the result (``polls``).
 3. The view runs while ``leases`` keeps its lease alive. ``work`` adds a marker row, the *mark*, to each of the view's
    commits.
 4. ``work`` *settles* the record: it stores the response, releases the key, or blocks it until an operator decides

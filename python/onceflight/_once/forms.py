@@ -13,7 +13,11 @@ from .._http.rules import Answer
 KEY_FIELD = "idempotency_key"
 """The name of a form's hidden field."""
 POLL_FIELD = "onceflight_waits"
-"""The field that marks a polling request from the ``in-progress`` page. Its value is the payload's fingerprint."""
+"""The field that marks a polling request from the ``in-progress`` page. Its value is the payload's fingerprint, or a
+digest of the route key.
+"""
+LEAD_FIELD = POLL_FIELD + "_for"
+"""The field with the ID of the lead that a polling request waits for (see ``polls``)."""
 GUEST_KEY = re.compile(r"[0-9a-f-]{36}-guest-([0-9a-f-]{32,36})")
 """The format of the keys that ``hidden_field`` generates for a guest."""
 
@@ -66,11 +70,15 @@ def adjust_headers(head: Answer, has_key: bool, is_for_proxy: bool) -> Answer:
     return head if is_for_proxy else head.with_keep_header()
 
 
-def polling_form(csrf_field: str, key: str, fingerprint: bytes) -> str:
-    """Returns a form that polls for the first request's response, after two seconds or on a click."""
-    inputs = _inputs([(POLL_FIELD, fingerprint.hex()), *([(KEY_FIELD, key)] if key else [])])
+def polling_form(csrf_field: str, key: str, digest: str, lead: str) -> str:
+    """Returns a form that polls for the first request's response, after two seconds or on a click.
+
+    After "Back", the form waits for the click. Otherwise the customer could never return to the original form.
+    """
+    inputs = _inputs([(POLL_FIELD, digest), (LEAD_FIELD, lead), *([(KEY_FIELD, key)] if key else [])])
     return f"""<form method="post" id="wait">{csrf_field}{inputs}<button>Show me the answer</button></form>
-<script>setTimeout(() => document.getElementById("wait").submit(), 2000)</script>"""
+<script>if (performance.getEntriesByType("navigation")[0]?.type != "back_forward")
+setTimeout(() => document.getElementById("wait").submit(), 2000)</script>"""
 
 
 def resubmit_form(csrf_field: str, body: bytes) -> str:

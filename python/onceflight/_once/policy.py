@@ -78,6 +78,11 @@ class Policy:
         """Returns the lock's name. It doesn't include the view's name, so that several views can share a lock."""
         return None if self.lock is None else _expand("lock", self.lock, names)
 
+    @property
+    def unknown_route(self) -> Optional[Route]:
+        """The result of ``route`` for a poll on which ``key=`` or ``lock=`` has failed. It names no record."""
+        return None if self.key is None else Route(view="", key="")
+
 
 class EmptyKey(ValueError):
     """All values in a key or lock are None, so unrelated requests, such as all anonymous ones, would share it."""

@@ -75,6 +75,14 @@ class ExpiredLead(NamedTuple):
     epoch: int
 
 
+class LastLead(NamedTuple):
+    """The lead that has written a row last."""
+
+    token: bytes
+    summary: Optional[bytes] = None
+    """The summary of a released record, until it expires."""
+
+
 Claimed = Union[SqlLead, StoredResponse, ExpiredLead, int]
 """An ``int`` is the reason for a rejection."""
 
@@ -161,6 +169,21 @@ class Records:
         ``ttl`` is the response's lifetime in seconds, or None for no expiry. A TTL in the verdict overrides it.
         """
         return self._call_bool("settle", **lead._asdict(), **_verdict_arguments(verdict, ttl), has_mark=has_mark)
+
+    def release_with_summary(self, lead: SqlLead, summary: bytes, ttl: float, *, has_mark: bool) -> bool:
+        """Releases the record, or returns False if the lead has ended. The next claim erases ``summary``."""
+        arguments = {"summary": summary, "ttl": _ms(ttl), "has_mark": has_mark}
+        return self._call_bool("release_with_summary", **lead._asdict(), **arguments)
+
+    def last_lead(self, row: Union[Name, Alias, bytes]) -> Optional[LastLead]:
+        """Reads an alias, or a record by its name or ID. Returns None if the row doesn't exist."""
+        if isinstance(row, Name):
+            results = self._call("last_lead", scope=row.scope, key=row.key)
+        elif isinstance(row, Alias):
+            results = self._call("last_lead", signpost=row.key)
+        else:
+            results = self._call("last_lead", id=row)
+        return LastLead(**dict(results)) if results else None
 
     def can_update_renewed_record(self) -> bool:
         """Returns whether the view's transaction can update a record whose lease was renewed after the transaction's

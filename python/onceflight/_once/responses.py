@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import List, Optional
+from typing import List, Optional, Union
 
-from .._http.rules import CARRIED_OUT, Answer, Headers
+from .._http.rules import CARRIED_OUT, NO_RESPONSE, NOT_ACCEPTED, NOT_EXECUTED, Answer, Headers
 from ..errors import NotKept
 from .forms import FORM, media_type, polling_form, resubmit_form
 from .naming import NamedRequest
+from .polls import Rejection
 from .records import IN_PROGRESS, UNKNOWN, StoredResponse
 from .references import reference
 
@@ -50,18 +51,20 @@ def rejection(
     has_lock: bool = False,
     can_poll: bool = True,
     blocked_epoch: Optional[int] = None,
+    awaited_lead: str = "",
 ) -> Answer:
     """Builds a rejection.
 
     ``reason`` is the ``code`` of an error such as Unknown, Timeout or StoreFailed. If the view failed, ``reason`` is
     ``NOT_EXECUTED`` or ``NO_RESPONSE``. ``can_poll`` is False if the request waits for a lock, and so has no response
-    to poll for. ``blocked_epoch`` identifies the blocked request for operators.
+    to poll for. ``blocked_epoch`` identifies the blocked request for operators, and ``awaited_lead`` the running
+    request for a poll.
     """
     html, overrides = "", dict(ROUTE_PROBLEMS.get(reason, {}) if request.has_route_key or has_lock else {})
     if reason == IN_PROGRESS and not can_poll:
         overrides.update(LOCK_IS_BUSY)
     elif reason == IN_PROGRESS and request.csrf_field is not None and request.name is not None:
-        html = polling_form(request.csrf_field, request.key, request.name.fingerprint or b"")
+        html = polling_form(request.csrf_field, request.key, request.poll_digest, awaited_lead)
     if blocked_epoch is not None:
         overrides["reference"] = code = reference(blocked_epoch)
         html = f"<p>If you contact us, please quote the reference <strong>{code}</strong>.</p>"
@@ -76,13 +79,14 @@ def ownership(request: NamedRequest, response: Answer) -> Headers:
     return headers
 
 
-def replay(request: NamedRequest, stored: StoredResponse) -> Answer:
+def replay(request: NamedRequest, stored: Union[StoredResponse, Rejection]) -> Answer:
     """Builds the replay. A caller that isn't allowed to read the response learns only that the request was executed."""
+    if isinstance(stored, Rejection):
+        return _report_rejection(request, stored)
     rules, body = request.options.rules, request.body
     response = rules.replay_stored(request.native, stored.status, stored.data)
-    owners, readers = _header_values(response, OWNER), _header_values(response, READERS)
-    has_other_owner = bool(owners) and owners != [request.owner] and not (readers and request.is_owned_by_cookies)
-    has_other_session = bool(readers) and not request.reader.matches(readers[-1].split())
+    has_other_owner = _has_other_owner(request, response.headers)
+    has_other_session = _has_other_session(request, response.headers)
     if request.has_route_key:
         if has_other_owner or has_other_session:
             return rejection(request, NotKept.code if has_other_owner else CARRIED_OUT)
@@ -95,5 +99,24 @@ def replay(request: NamedRequest, stored: StoredResponse) -> Answer:
     return response._replace(headers=[pair for pair in response.headers if pair[0].lower() not in internal])
 
 
-def _header_values(response: Answer, header: str) -> List[str]:
-    return [value for name, value in response.headers if name.lower() == header.lower()]
+def _report_rejection(poll: NamedRequest, stored: Rejection) -> Answer:
+    """Tells a poll of the view's rejection. Any other caller gets the same warning as if nothing were stored."""
+    is_foreign = _has_other_owner(poll, stored.ownership) or _has_other_session(poll, stored.ownership)
+    if is_foreign or not poll.caller.may_read:
+        return rejection(poll, NO_RESPONSE)
+    return rejection(poll, NOT_EXECUTED if stored.status == NOT_EXECUTED else NOT_ACCEPTED + stored.status)
+
+
+def _has_other_owner(request: NamedRequest, stored: Headers) -> bool:
+    owners = _header_values(stored, OWNER)
+    is_decided_by_readers = request.is_owned_by_cookies and bool(_header_values(stored, READERS))
+    return bool(owners) and owners != [request.owner] and not is_decided_by_readers
+
+
+def _has_other_session(request: NamedRequest, stored: Headers) -> bool:
+    readers = _header_values(stored, READERS)
+    return bool(readers) and not request.reader.matches(readers[-1].split())
+
+
+def _header_values(headers: Headers, header: str) -> List[str]:
+    return [value for name, value in headers if name.lower() == header.lower()]

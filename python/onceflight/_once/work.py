@@ -47,14 +47,13 @@ import itertools
 import time
 from contextlib import suppress
 from threading import Lock
-from typing import Callable, Iterator, Optional, Protocol
+from typing import Callable, Iterator, Optional, Protocol, Union
 
 from .._http import cors, rules
 from .._http.rules import (
     KEEP,
     KEEP_HEADER,
     MAY_HAVE_HAPPENED,
-    NO_RESPONSE,
     NOT_EXECUTED,
     NOTHING_HAPPENED,
     VIEW,
@@ -62,12 +61,13 @@ from .._http.rules import (
     Verdict,
 )
 from ..errors import NothingHappened
-from . import leases, responses
+from . import leases, polls, responses
 from .attempts import NO_PROVIDER_KEY, Attempts
 from .claims import SETTLE_TIMEOUT, Blocked, Claimant, Granted, Outcome
 from .database import Contention, Database, Unavailable, codes_of
 from .naming import NamedRequest, log
 from .policy import Policy
+from .polls import Rejection
 from .records import BLOCKED, BUSY, IN_PROGRESS, MYSQL, RELEASED, UNKNOWN, ExpiredLead, Records, SqlLead, StoredResponse
 from .scheduler import scheduler
 
@@ -77,6 +77,8 @@ idempotency keys sooner than that.
 """
 RETRYABLE_STATUSES = (408, 409, 425, 429)
 """The statuses below 500 that don't finish an attempt, because the provider's charge may still be in progress."""
+INVALID_FORM = 422
+"""The status that a poll gets for a rejection without a 4xx, such as a form with errors."""
 MAX_RESPONSE_LEN, MAX_MYSQL_RESPONSE_LEN = 16 << 20, 8 << 20
 """The maximum size in bytes of a stored response.
 
@@ -124,7 +126,7 @@ class Work:
     # The adapter reads these.
     early_response: Optional[Answer] = None
     """A replay or a rejection. If it is set, the client receives it and the view must not run."""
-    stored_response: Optional[StoredResponse] = None
+    stored_response: Union[StoredResponse, Rejection, None] = None
     """If this is set, ``early_response`` is its replay, or the rejection of a caller who may not read it."""
     response: Optional[Answer] = None
     """The view's response, once it is known."""
@@ -162,9 +164,13 @@ class Work:
         return self.policy.is_repeatable and not self._has_binding_rows
 
     def rejection(self, reason: int) -> Answer:
-        has_lock, can_poll = self.policy.lock is not None, not self._claimant.stopped_at_lock
         return responses.rejection(
-            self.request, reason, has_lock=has_lock, can_poll=can_poll, blocked_epoch=self._blocked_epoch
+            self.request,
+            reason,
+            has_lock=self.policy.lock is not None,
+            can_poll=not self._claimant.stopped_at_lock,
+            blocked_epoch=self._blocked_epoch,
+            awaited_lead=self._claimant.awaited_lead,
         )
 
     # Claiming
@@ -207,7 +213,7 @@ class Work:
     def _handle_outcome(self, outcome: Outcome) -> None:
         if isinstance(outcome, Granted):
             self._become_leader(outcome)
-        elif isinstance(outcome, StoredResponse):
+        elif isinstance(outcome, (StoredResponse, Rejection)):
             self.stored_response = outcome
             self.early_response = responses.replay(self.request, outcome)
         elif isinstance(outcome, Blocked):
@@ -223,13 +229,7 @@ class Work:
         lease = leases.Lease(self, self.request.note, self.database, granted.leads)
         with self._lock:
             self._granted, self._lease, is_cancelled = granted, lease, self._is_cancelled
-        # A poll gets the lead only if the original request has released the key, so there will be no response to wait
-        # for.
-        if self.request.is_poll:
-            # A repeatable view releases its key even if it failed after a charge, so the original request may have had
-            # an effect.
-            self.early_response = self.rejection(NO_RESPONSE if self.policy.repeatable else NOT_EXECUTED)
-        if is_cancelled or self.request.is_poll:
+        if is_cancelled:
             self._settle(RELEASED)
 
     def _withdraw(self) -> None:
@@ -389,8 +389,31 @@ class Work:
             return
         if verdict.fault is not None:
             self.database.log.warning("%s: %s", self.request.note, verdict.fault)
+        rejection = self._rejection_for_polls(verdict)
         self._end_transaction(rolls_back=verdict.undoes or not self._has_entered)
-        self._settle(verdict)
+        self._settle(verdict, rejection=rejection)
+
+    def _rejection_for_polls(self, verdict: Verdict) -> Optional[Rejection]:
+        """Returns what a waiting page may say about a released key, or None if the view may have charged a card."""
+        response = self.response
+        if verdict.keep != NOTHING_HAPPENED or response is None or not self.request.has_waiting_page:
+            return None
+        reports_no_effect = isinstance(self.error, NothingHappened)
+        has_failed = (self.error is not None or verdict.undoes) and not reports_no_effect
+        if 400 <= response.code < 500:
+            calls_provider = self.policy.repeatable or self.attempts is not None and self.attempts.is_key_used
+            status = response.code
+            is_certain = not (calls_provider and status in RETRYABLE_STATUSES)
+        elif response.code >= 500 or has_failed:
+            # An earlier run of a repeatable view may have charged the card, whatever this run reports.
+            status = NOT_EXECUTED
+            is_certain = not self.policy.repeatable and (reports_no_effect or self.policy.only_database)
+        else:
+            # A view may also use the header to keep a success from being stored.
+            has_keep_header = any(name.lower() == KEEP_HEADER for name, _ in response.headers)
+            status = INVALID_FORM
+            is_certain = reports_no_effect or self.shows_errors or not has_keep_header
+        return Rejection(status, responses.ownership(self.request, response)) if is_certain else None
 
     def _end_transaction(self, *, rolls_back: bool, is_streaming: bool = False) -> None:
         try:
@@ -400,7 +423,7 @@ class Work:
             self._settle(BLOCKED if self._has_entered else RELEASED)  # The mark shows whether the commit took effect.
             raise
 
-    def _settle(self, verdict: Verdict, transact: Optional[Callable[..., bool]] = None) -> None:
+    def _settle(self, verdict: Verdict, transact: Optional[Callable[..., bool]] = None, rejection: Optional[Rejection] = None) -> None:
         with self._lock:
             granted, self._granted = self._granted, None
         if granted is None or self._lease is None:
@@ -417,14 +440,21 @@ class Work:
         # calls `mark`, so the version is changed here.
         changes_version = has_used_lock and not has_mark
         attempts = self.attempts
+        keep_for = self.request.options.keep_for
 
-        def settle(records: Records) -> bool:
+        def end_leads(records: Records) -> bool:
+            if rejection is not None and granted.key is not None:
+                return polls.release(records, granted.key, granted.lock, rejection, keep_for=keep_for, has_mark=has_mark)
             is_still_leader = True
             for lead, lead_verdict in granted.verdicts(verdict):
                 # The missing mark is added. Otherwise the next request would assume that the view was rolled back.
                 if committed_unmarked and lead_verdict.keep == MAY_HAVE_HAPPENED:
                     records.mark(lead)
                 is_still_leader &= records.settle(lead, lead_verdict, ttl, has_mark=has_mark)
+            return is_still_leader
+
+        def settle(records: Records) -> bool:
+            is_still_leader = end_leads(records)
             if is_still_leader and attempts is not None:
                 if is_finished or changes_version:
                     attempts.save(records, granted.leads[0], is_finished=is_finished)

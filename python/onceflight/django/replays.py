@@ -7,7 +7,7 @@ The middleware finds the stored response, but lets Django call the view. The req
 from __future__ import annotations
 
 from functools import wraps
-from typing import Any, Callable, Dict, Optional, Sequence
+from typing import Any, Callable, Dict, Optional, Sequence, Union
 
 from django.http import HttpRequest
 from django.http.response import HttpResponseBase
@@ -15,6 +15,7 @@ from django.http.response import HttpResponseBase
 from .._http.rules import REPLAYED, Answer
 from .._once import responses
 from .._once.naming import NamedRequest
+from .._once.polls import Rejection
 from .._once.records import StoredResponse
 from . import pages
 from .users import user_id_of
@@ -35,7 +36,7 @@ class Replay:
         self,
         request: HttpRequest,
         named: NamedRequest,
-        stored: StoredResponse,
+        stored: Union[StoredResponse, Rejection],
         answer: Answer,
         view: Callable[..., Any],
         arguments: Sequence[Any],
@@ -69,6 +70,8 @@ class Replay:
             # The stored response already includes the changes that the decorators make, such as compression, so only
             # a rejection of theirs is kept.
             keeps_response = response.status_code >= 300 and response.status_code != self._answer.code
+        elif isinstance(self._stored, Rejection):
+            keeps_response = True
         else:
             # A customer who was logged out must learn that the order exists. After a redirect to the login, the
             # customer would order again.

@@ -29,6 +29,9 @@ pub const ONCEFLIGHT_HTTP_LENGTH_REQUIRED: i32 = 411;
 pub const ONCEFLIGHT_HTTP_NOT_EXECUTED: i32 = 503;
 /// A reason for a rejection: the execution failed without a response, and may have taken effect.
 pub const ONCEFLIGHT_HTTP_NO_RESPONSE: i32 = 500;
+/// A reason for a rejection: the handler has rejected the request that the client is polling for.
+/// Add the handler's status, which must be a 4xx, to this value.
+pub const ONCEFLIGHT_HTTP_NOT_ACCEPTED: i32 = 1000;
 
 /// Builds the reply for a duplicate request from `kept`, the response that the begin call returned.
 /// The reply is the original response, marked as a replay. If the original response was not stored,
@@ -148,6 +151,12 @@ pub unsafe extern "C" fn onceflight_http_refuse_for(
 }
 
 fn problem(reason: i32) -> Result<Problem, CallFailure> {
+    if let Ok(code) = u16::try_from(reason.saturating_sub(ONCEFLIGHT_HTTP_NOT_ACCEPTED))
+        && let Ok(status) = StatusCode::from_u16(code)
+        && status.is_client_error()
+    {
+        return Ok(Problem::NotAccepted(status));
+    }
     let of = |kind: ErrorKind| Problem::of(&kind.into());
     Ok(match reason {
         ONCEFLIGHT_HTTP_INCOMPLETE => Problem::RequestIncomplete,

@@ -205,6 +205,7 @@ mod tests {
             (Problem::OutcomeUnknown, 409, "outcome-unknown", false),
             (not_kept, 409, "response-not-kept", false),
             (Problem::CarriedOut, 409, "carried-out", false),
+            (Problem::NotAccepted(status(402)), 402, "not-accepted", false),
             (too_large, 413, "request-too-large", false),
             (Problem::Unavailable, 503, "unavailable", true),
             (Problem::Overloaded, 503, "overloaded", true),

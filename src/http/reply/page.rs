@@ -62,6 +62,12 @@ impl Problem {
                 "You haven’t been charged a second time.",
                 "If you don’t find it among your orders, send it again as a new order.".into(),
             ),
+            // A handler also rejects a request after its provider's 500, which a charge may follow.
+            Self::NotAccepted(_) => (
+                "Your request was not accepted",
+                "If it was a payment, the charge was declined or could not be confirmed.",
+                "You can go back to the form, check your details, and send it again.".into(),
+            ),
             Self::RequestTooLarge { most: max_len, .. } => (
                 "This form is too large",
                 NOT_CHARGED,

@@ -8,6 +8,7 @@ mod leads;
 mod ops;
 mod query;
 mod recovery;
+mod released;
 mod tables;
 
 use std::cell::Cell;

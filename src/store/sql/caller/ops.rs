@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::leads::{Alias, AuxRow, ClaimRequest, Lead, Outcome, Settlement};
+use super::leads::{ALIAS_SCOPE, Alias, AuxRow, ClaimRequest, Lead, Outcome, Settlement};
 use super::recovery::RecoveryOutcome;
 use super::{Caller, NamedValues, OperationFuture, SqlValue, named, tables};
 use crate::error::{Error, ErrorKind};
@@ -12,7 +12,7 @@ use crate::store::{Held, RecordId, RecordKey, Response, Token};
 /// Parses the arguments of an operation and returns its future, not yet polled.
 pub(super) type Operation = fn(Caller, &mut Arguments) -> Result<OperationFuture, Error>;
 
-const OPERATIONS: [(&str, Operation); 19] = [
+const OPERATIONS: [(&str, Operation); 21] = [
     ("tables", |db, _| without_results(async move { tables::create(&db).await })),
     ("claim", claim),
     ("settle", settle),
@@ -28,6 +28,8 @@ const OPERATIONS: [(&str, Operation); 19] = [
     ("note", note),
     ("completed", completed),
     ("release", release),
+    ("release_with_summary", release_with_summary),
+    ("last_lead", last_lead),
     ("drop_answers", replace_responses),
     ("get_row", get_row),
     ("put_row", put_row),
@@ -171,6 +173,30 @@ fn completed(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error>
 fn release(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let id = args.key()?.id();
     with_done_flag(async move { db.release(id).await })
+}
+
+fn release_with_summary(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
+    let lead = args.lead()?;
+    let summary = args.bytes("summary")?;
+    let ttl = Duration::from_millis(args.number("ttl")?);
+    let has_mark = args.flag("has_mark")?;
+    with_done_flag(async move { db.release_with_summary(&lead, &summary, ttl, has_mark).await })
+}
+
+/// Returns the token and any summary of the row with the given ID, alias or key. Returns no values
+/// if the row doesn't exist.
+fn last_lead(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
+    let id = match args.optional_bytes("signpost")? {
+        Some(alias) => RecordKey::new(ALIAS_SCOPE, alias)?.id(),
+        None if args.has("id") => RecordId(args.bytes16("id")?),
+        None => args.key()?.id(),
+    };
+    boxed(async move {
+        let Some(last) = db.last_lead(id).await? else { return Ok(Vec::new()) };
+        let mut results = vec![named("token", &last.token.0)];
+        results.extend(last.summary.map(|summary| named("summary", &*summary)));
+        Ok(results)
+    })
 }
 
 /// Returns the body of an auxiliary row, or no values if the row doesn't exist.
