@@ -8,6 +8,7 @@ from .._common import checks
 from .._common.checks import Duration
 from .._http.pages import Document, Page
 from .._http.rules import VIEW, Rules, checked_fields
+from .bodies import MAX_PAYLOAD_LEN
 
 
 class Options:
@@ -39,7 +40,7 @@ class Options:
             strict_keys=False,
             strip=(),
             retry_after=VIEW.retry_after,
-            max_request=16 << 20,
+            max_request=MAX_PAYLOAD_LEN,
             successes=None,
             secret=secret,
             problems="urn:onceflight:problem:",
