@@ -32,6 +32,7 @@ from sqlalchemy.orm import scoped_session, sessionmaker
 from wtforms import StringField
 from wtforms.validators import ValidationError
 
+from onceflight._once.database import Contention, Unavailable
 from onceflight.flask import Idempotency, NothingHappened, once
 from onceflight.sqlalchemy import drop_answers
 
@@ -313,6 +314,9 @@ class Requests(Case):
             return self.client.post("/slow", data={**fields, **other}, headers={"Accept": HTML})
 
         self.assertEqual(wait().status_code, 409)
+        for error in Contention, Unavailable:
+            with mock.patch("onceflight._once.records.Records.find", side_effect=error):
+                self.assertIn("still working on it", wait().text)
         release.set()
         first.join()
         self.assertEqual((wait().text, wait(onceflight_waits="x").status_code), ("ordered", 500))

@@ -164,6 +164,8 @@ class Work:
         return self.policy.is_repeatable and not self._has_binding_rows
 
     def rejection(self, reason: int) -> Answer:
+        if reason == BUSY and self.request.is_poll:
+            reason = IN_PROGRESS  # The awaited request may be charging the card, so the page has to poll again.
         return responses.rejection(
             self.request,
             reason,
@@ -423,7 +425,9 @@ class Work:
             self._settle(BLOCKED if self._has_entered else RELEASED)  # The mark shows whether the commit took effect.
             raise
 
-    def _settle(self, verdict: Verdict, transact: Optional[Callable[..., bool]] = None, rejection: Optional[Rejection] = None) -> None:
+    def _settle(
+        self, verdict: Verdict, transact: Optional[Callable[..., bool]] = None, rejection: Optional[Rejection] = None
+    ) -> None:
         with self._lock:
             granted, self._granted = self._granted, None
         if granted is None or self._lease is None:
@@ -444,7 +448,9 @@ class Work:
 
         def end_leads(records: Records) -> bool:
             if rejection is not None and granted.key is not None:
-                return polls.release(records, granted.key, granted.lock, rejection, keep_for=keep_for, has_mark=has_mark)
+                return polls.release(
+                    records, granted.key, granted.lock, rejection, keep_for=keep_for, has_mark=has_mark
+                )
             is_still_leader = True
             for lead, lead_verdict in granted.verdicts(verdict):
                 # The missing mark is added. Otherwise the next request would assume that the view was rolled back.
