@@ -5,12 +5,15 @@ Each order is a row in the database, and each charge is a line in a file.
 
 import os
 import time
+from pathlib import Path
 
 from flask import Flask, redirect, render_template_string, request, session
 from flask_login import LoginManager, UserMixin, current_user, login_required, login_user, logout_user
 from flask_sqlalchemy import SQLAlchemy
 
 from onceflight.flask import Idempotency, NothingHappened, once
+
+CHARGES = Path(os.environ["SHOP_CHARGES"])
 
 app = Flask(__name__)
 app.config.from_mapping(SECRET_KEY="of a test", SQLALCHEMY_DATABASE_URI=os.environ["SHOP_DATABASE"])
@@ -63,15 +66,27 @@ def form():
     return page("Your card?", "card")
 
 
+def charge(card):
+    """Returns whether the card was charged, once the test lets the bank respond."""
+    is_accepted = card != "0000"
+    if is_accepted:
+        with CHARGES.open("a") as charges:
+            charges.write(f"{current_user.id} {card}\n")
+    CHARGES.with_name("bank-was-called").touch()
+    time.sleep(float(os.environ["SHOP_BANK_SECONDS"]))
+    while not CHARGES.with_name("bank-may-respond").exists():
+        time.sleep(0.01)
+    if card == "8888":
+        raise TimeoutError
+    return is_accepted
+
+
 @app.post("/")
 @login_required
 @once
 def order():
-    if request.form["card"] == "0000":
+    if not charge(request.form["card"]):
         raise NothingHappened(page("This card was declined. Another one?", "card"))
-    with open(os.environ["SHOP_CHARGES"], "a") as charges:
-        charges.write(f"{current_user.id} {request.form['card']}\n")
-    time.sleep(float(os.environ["SHOP_BANK_SECONDS"]))
     db.session.add(Order(customer=current_user.id))
     db.session.commit()
     return redirect(f"/orders/{Order.query.count()}")

@@ -8,7 +8,7 @@ import subprocess
 import tempfile
 import time
 
-from support import PATIENCE
+from support import PATIENCE, until
 
 PROGRAM = shutil.which("chromium")
 
@@ -90,6 +90,12 @@ class Browser:
     def click(self, times=1):
         """Clicks the form's button, with no delay between clicks."""
         self.run(f"for (let i = 0; i < {times}; i++) document.querySelector('form button').click()")
+
+    def back(self):
+        """Goes back by one entry of the history, and returns the text of that page."""
+        self.run("document.body.replaceChildren(); history.back()")
+        until(self.text, "the previous page")
+        return self.text()
 
     def close(self):
         self.process.kill()

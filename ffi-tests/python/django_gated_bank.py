@@ -13,6 +13,7 @@ GATE = Path(os.environ.get("SHOP_CHARGES", ".")).with_name("bank-may-respond")
 
 
 def wait(seconds):
+    GATE.with_name("bank-was-called").touch()
     while not GATE.exists():
         time.sleep(0.01)
 

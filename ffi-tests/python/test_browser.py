@@ -1,10 +1,12 @@
 """Tests the shop in examples/django_shop with a real browser. `make nightly` runs this file."""
 
+import re
 import unittest
 from pathlib import Path
 
 import chromium
 import wsgi_servers
+from browser_slow_bank import WAITING, SlowBank
 from test_django import COMMAND, PATH, django
 
 from stores import Sqlite
@@ -40,7 +42,12 @@ class Shop(Sqlite):
 
 
 @unittest.skipUnless(chromium.PROGRAM, "no Chromium")
-class Customers(Shop, unittest.TestCase):
+class Customers(Shop, SlowBank, unittest.TestCase):
+    receipt = "Paid"
+
+    def open_form(self):
+        self.order()
+
     def order(self, clicks=1):
         self.browser.open(f"{self.url}/", "The one book")
         self.browser.fill(books="2", email="anna@example.com")
@@ -65,18 +72,6 @@ class Customers(Shop, unittest.TestCase):
         self.browser.until("Paid")
         self.assert_charged(1)
 
-    def test_resubmitting_during_a_charge_polls_for_its_response(self):
-        self.gate.unlink()
-        self.order()
-        self.pay()
-        until(self.charges.read_text, "the charge")
-        self.browser.call("Page.stopLoading")  # The customer gives up waiting and submits again.
-        self.pay()
-        self.browser.until("still working on it")
-        self.gate.touch()
-        self.browser.until("Paid")  # The page polls by itself.
-        self.assert_charged(1)
-
     def test_another_card_is_accepted_after_a_decline(self):
         self.order()
         self.pay("0000")
@@ -90,8 +85,12 @@ class Customers(Shop, unittest.TestCase):
         other = self.new_browser()
         other.open(f"{self.url}/orders/1/", "Order 1")
         self.pay()
+        until(self.charges.read_text, "the charge")
         self.pay(browser=other)
         self.browser.until("Paid")
+        until(lambda: re.search(f"Paid|{WAITING}", other.text()), "the other response")
+        # On a slow machine, the other person's wait for the lock times out, and the page asks for a reload.
+        other.run("location.reload()")
         other.until("Paid")
         self.assert_charged(1)
 

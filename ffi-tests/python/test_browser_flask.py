@@ -6,6 +6,7 @@ import unittest
 
 import chromium
 import crash_harness
+from browser_slow_bank import SlowBank
 from test_servers import HERE, ProcessCase
 
 from capi import Thread
@@ -14,11 +15,15 @@ BANK_SECONDS = "0.5"
 
 
 @unittest.skipUnless(chromium.PROGRAM, "no Chromium")
-class Customers(ProcessCase):
+class Customers(SlowBank, ProcessCase):
+    receipt = "Order 1 of ada"
+
     def setUp(self):
         super().setUp()
         self.charges = self.folder / "charges.txt"
         self.charges.touch()
+        self.gate = self.folder / "bank-may-respond"
+        self.gate.touch()
         port = crash_harness.free_port()
         command = f"python -m gunicorn --chdir {HERE} --bind 127.0.0.1:{port} --workers 1 --threads 4 browser_site:app"
         site = {"SHOP_DATABASE": f"sqlite:///{self.folder}/shop.db", "SHOP_CHARGES": str(self.charges)}
@@ -35,6 +40,9 @@ class Customers(ProcessCase):
         self.browser.fill(name=name)
         self.browser.click()
         self.browser.until(f"Hello {name}")
+
+    def open_form(self):
+        self.log_in("ada")
 
     def pay(self, card="4242", clicks=1):
         self.browser.fill(card=card)

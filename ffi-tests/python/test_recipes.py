@@ -97,6 +97,8 @@ class ExampleBanks(unittest.TestCase):
             first = charge("4242", "good")
         self.assertEqual((charge("4242", "good"), bank.find("order 1"), bank.find("order 10")), (first, first, None))
         self.assertEqual(len(bank.CHARGES.read_text().splitlines()), 1)
+        self.assertRaises(TimeoutError, bank.charge, "order 2", 100, "8888", idempotency_key="lost")
+        self.assertEqual(bank.find("order 2"), bank.charge("order 2", 100, "8888", idempotency_key="lost"))
 
 
 class StripeBank(unittest.TestCase):

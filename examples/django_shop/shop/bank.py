@@ -14,6 +14,11 @@ from typing import NamedTuple, Optional
 CHARGES = Path(os.environ.get("SHOP_CHARGES", "charges.txt"))
 KEYS = CHARGES.with_suffix(".keys")
 
+# The first digit of a card number chooses one of these results. Any other card is charged.
+DECLINES = "0"
+TIMES_OUT = "8"
+FAILS = "9"
+
 
 class Charge(NamedTuple):
     receipt: str
@@ -71,13 +76,16 @@ def charge(reference: str, amount: int, card: str, *, idempotency_key: str) -> C
             print(parameters, end="", file=first_call, flush=True)
         elif first_parameters != parameters:
             raise KeyReused
-        if card.startswith("0"):
+        if not card.startswith((DECLINES, FAILS)):
+            with CHARGES.open("a+") as charges:
+                charges.seek(0)
+                if receipt not in charges.read():
+                    charges.write(f"{reference} {amount} {receipt}\n")
+        time.sleep(float(os.environ.get("SHOP_BANK_SECONDS", "3")))
+        if card.startswith(DECLINES):
             raise Declined("Your bank has declined this card.")
-        if card.startswith("9"):
+        if card.startswith(FAILS):
             raise Failed
-        with CHARGES.open("a+") as charges:
-            charges.seek(0)
-            if receipt not in charges.read():
-                charges.write(f"{reference} {amount} {receipt}\n")
-        time.sleep(float(os.environ.get("SHOP_BANK_SECONDS", "1")))
+        if card.startswith(TIMES_OUT) and not first_parameters:
+            raise TimeoutError("The bank has charged the card, but its response was lost.")
     return Charge(receipt, amount)
