@@ -157,6 +157,7 @@ class Work:
         # that the view was rolled back.
         self._committed_unmarked = False
         self._is_complete, self._flags = True, 0
+        self._view_rejection: Optional[Rejection] = None  # It is set only if the transaction has ended as planned.
 
     @property
     def is_repeatable(self) -> bool:
@@ -393,7 +394,8 @@ class Work:
             self.database.log.warning("%s: %s", self.request.note, verdict.fault)
         rejection = self._rejection_for_polls(verdict)
         self._end_transaction(rolls_back=verdict.undoes or not self._has_entered)
-        self._settle(verdict, rejection=rejection)
+        self._view_rejection = rejection
+        self._settle(verdict)
 
     def _rejection_for_polls(self, verdict: Verdict) -> Optional[Rejection]:
         """Returns what a waiting page may say about a released key, or None if the view may have charged a card."""
@@ -425,9 +427,7 @@ class Work:
             self._settle(BLOCKED if self._has_entered else RELEASED)  # The mark shows whether the commit took effect.
             raise
 
-    def _settle(
-        self, verdict: Verdict, transact: Optional[Callable[..., bool]] = None, rejection: Optional[Rejection] = None
-    ) -> None:
+    def _settle(self, verdict: Verdict, transact: Optional[Callable[..., bool]] = None) -> None:
         with self._lock:
             granted, self._granted = self._granted, None
         if granted is None or self._lease is None:
@@ -444,6 +444,7 @@ class Work:
         # calls `mark`, so the version is changed here.
         changes_version = has_used_lock and not has_mark
         attempts = self.attempts
+        rejection = self._view_rejection
         keep_for = self.request.options.keep_for
 
         def end_leads(records: Records) -> bool:
