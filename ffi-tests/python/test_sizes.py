@@ -4,14 +4,17 @@ import gc
 import json
 import sys
 import tracemalloc
-from collections import OrderedDict, defaultdict, deque, namedtuple
+from collections import Counter, OrderedDict, defaultdict, deque, namedtuple
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
 from random import Random
 
-from onceflight._values.sizes import BLOCK, MAX_SHARED_KEYS, size_of
+import pytest
+
+from onceflight._values import sizes
+from onceflight._values.sizes import BLOCK, MAX_BATCH, MAX_SHARED_KEYS, SAMPLE, size_of
 
 SEEDS = range(300)
 MB = 1_000_000
@@ -22,6 +25,10 @@ Pair = namedtuple("Pair", "first second")
 @dataclass
 class Value:
     content: object
+
+
+class Settings(Value):
+    """A result may share these with a client."""
 
 
 class Node:
@@ -56,8 +63,9 @@ def plain_size_of(value):
             blocks[id(part)] = sys.getsizeof(part)
         else:
             small += sys.getsizeof(part)
-    for kind in (Value, Node):  # ``getsizeof`` omits the array of attributes.
-        objects = [part for part in seen.values() if isinstance(part, kind)]
+    classes = {type(part) for part in seen.values() if isinstance(part, (Value, Node))}
+    for kind in classes:  # ``getsizeof`` omits the array of attributes.
+        objects = [part for part in seen.values() if type(part) is kind]
         attributes = gc.get_referents(*objects)
         if dict not in map(type, attributes):
             small += 8 * len(attributes) + 16 * len(objects)
@@ -83,10 +91,12 @@ LEAVES = [
     lambda number: {str(number), frozenset([number])},
     lambda number: {f"key {index}": number for index in range(number % (2 * MAX_SHARED_KEYS))},
     lambda number: dict.fromkeys([number, *map(str, range(MAX_SHARED_KEYS))]),
+    lambda number: Counter([*range(number % 2), *map(str, range(2 * MAX_SHARED_KEYS))]),
 ]
 VALUES = [
     *(list, list, tuple, deque, Value),
     lambda parts: Pair(parts[0], parts[-1]),
+    lambda parts: parts * SAMPLE,
     lambda parts: dict(enumerate(parts)),
     lambda parts: {f"field {index}": part for index, part in enumerate(parts)},
     lambda parts: OrderedDict(enumerate(parts)),
@@ -121,7 +131,7 @@ def random_graph(random, kinds, held=()):
 def random_result(seed):
     """Returns a result, and the objects that the rest of the program holds."""
     random = Random(seed)
-    held = [Value(random_graph(random, VALUES)) for _ in range(2)]
+    held = [Settings(random_graph(random, VALUES)) for _ in range(2)]
     held += [Client(bytes(BLOCK), settings) for settings in held]
     return random_graph(random, VALUES + OBJECTS * (seed % 3), held), held
 
@@ -200,6 +210,52 @@ def test_cycle_that_is_removed_during_the_measurement_is_not_counted_endlessly()
     result = [Remover(None), [[[]]], Remover(None)]
     result[1][0][0].append(result[1])
     assert total(result, 2 * MB) < MB
+
+
+ROWS = {
+    "JSON": lambda text: {"tags": [text]},
+    "wide dict": lambda text: dict.fromkeys(range(2 * MAX_SHARED_KEYS), text),
+    "OrderedDict": lambda text: OrderedDict(name=text),
+    "dataclass": lambda text: Value(Pair(text, [])),
+    "shared dataclass": lambda text: [Value(text)] * 2,
+    "object": Node,
+}
+
+
+@pytest.mark.parametrize("row", ROWS)
+def test_rows_do_not_each_pause_the_other_threads(row, monkeypatch):
+    """Without the GIL, each call of ``get_referents`` pauses all threads."""
+    calls = []
+
+    def get_referents(*parts):
+        calls.append(len(parts))
+        return gc.get_referents(*parts)
+
+    monkeypatch.setattr(sizes, "get_referents", get_referents)
+    rows = [ROWS[row](str(number)) for number in range(2 * MAX_BATCH + 1)]
+    assert_equal_sizes(None, rows, ())
+    assert 0 < len(calls) < 20
+
+
+def test_repeated_object_counts_only_if_the_result_has_all_its_references():
+    result = [Node(bytes(MB))] * (2 * SAMPLE)
+    assert total(result) > MB
+    _held = result.pop()
+    assert total(result) < BLOCK
+
+
+def test_attribute_whose_class_cannot_be_compared_is_counted():
+    class ByName(type):
+        __hash__ = type.__hash__
+
+        def __eq__(cls, other):
+            return cls.name == other.name
+
+    class Column(Node, metaclass=ByName):
+        name = "price"
+
+    result = Value(Column(bytes(MB)))
+    assert total(result) > MB
 
 
 def test_measuring_json_needs_little_memory():
