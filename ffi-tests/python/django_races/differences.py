@@ -12,7 +12,7 @@ class Cause(NamedTuple):
 LOST = [
     Cause(
         "SQLite's transaction begins with the first write, so it doesn't protect earlier reads.",
-        "docs/reference/once.md#with-sqlite",
+        "docs/appendix/once.md#sqlite",
         [
             "sqlite deferred * * locked_counter,atomic_count,lock_count,user_lock_count,query_lock_count",
             "sqlite deferred autocommit lazy atomic_coin,lock_coin",
@@ -35,12 +35,12 @@ LOST = [
     ),
     Cause(
         "The view's earlier query starts the snapshot before the lock.",
-        "docs/reference/once.md#with-django",
+        "docs/appendix/once.md#isolation-levels",
         ["mysql rr,server-rr,rr-snapshot autocommit * query_lock_count"],
     ),
     Cause(
         "Loading the user protects its row, but starts the snapshot before the lock.",
-        "docs/reference/once.md#in-django",
+        "docs/appendix/once.md#isolation-levels",
         [
             "postgresql rr autocommit required,token lock_table",
             "mysql rr-snapshot autocommit required,token lock_count",
@@ -49,12 +49,12 @@ LOST = [
     ),
     Cause(
         "A write may be the view's lock, so the user is loaded after it, which starts the snapshot.",
-        "docs/reference/once.md#in-django",
+        "docs/appendix/once.md#isolation-levels",
         ["mysql rr,server-rr autocommit lazy write_user_lock_count"],
     ),
     Cause(
         "The view's own block is a savepoint, which cannot change the isolation level.",
-        "docs/reference/once.md#with-django",
+        "docs/appendix/once.md#isolation-levels",
         ["postgresql rc,rr autocommit * set_level"],
     ),
 ]
@@ -63,7 +63,7 @@ LOST = [
 GAINED = [
     Cause(
         "The transaction of @once holds a row lock that the view takes outside a block.",
-        "docs/reference/once.md#with-django",
+        "docs/reference/once.md#transactions",
         [
             "postgresql,mysql rc,ser,server-rc,server-ser autocommit * plain_lock_count",
             "mysql rr,server-rr autocommit * plain_lock_count",
@@ -73,7 +73,7 @@ GAINED = [
     ),
     Cause(
         "The transaction of @once protects the row of a user that is loaded outside a block.",
-        "docs/reference/once.md#in-django",
+        "docs/appendix/once.md#isolation-levels",
         [
             "postgresql rr,ser autocommit required,token atomic_coin,lock_coin,mutex_coin,plain_lock_coin",
             "postgresql rr,ser autocommit lazy,required,token plain_coin",
