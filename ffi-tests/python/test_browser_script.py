@@ -10,7 +10,7 @@ import chromium
 
 from support import ROOT
 
-GUIDE = (ROOT / "docs" / "http.md").read_text(encoding="utf-8")
+GUIDE = (ROOT / "docs" / "appendix" / "http.md").read_text(encoding="utf-8")
 SCRIPT = re.search(r"^```js\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)[1]
 # WordPress forms have a field that shadows `form.action`.
 FIELDS = '<input type="hidden" name="action" value="order"><button>Pay</button>'

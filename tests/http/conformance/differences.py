@@ -8,7 +8,7 @@ class Difference(Enum):
     """Each value has a summary and the section that documents it. ``scripts/check_docs.py`` checks the links."""
 
     COMMITS_WITH_RESPONSE = "The rows and the response commit together.", "docs/reference/once.md#transactions"
-    COMPARES_GATEWAY_COOKIES = "A load balancer's cookies can be compared.", "docs/reference/callers.md#without-a-user"
+    COMPARES_GATEWAY_COOKIES = "A load balancer's cookies can be compared.", "docs/appendix/http.md#guests-cookies"
     COOKIES_IDENTIFY_CALLER = "Cookies identify a caller without the header.", "docs/reference/callers.md#in-the-proxy"
     DELETES_SESSIONS = "A retry with a deleted session gets 409.", "docs/reference/callers.md#when-the-session-changes"
     EVERY_WRITE_NEEDS_KEY = "The view requires a key.", "docs/reference/once.md#options"
@@ -17,6 +17,6 @@ class Difference(Enum):
     KEY_IS_OPTIONAL = "An undecorated view honours a key, but needs none.", "docs/reference/once.md#options"
     NO_CORS = "The application adds the CORS headers.", "docs/http.md#cors"
     NO_EMPTY_QUERY = "An empty query equals a missing one.", "docs/http.md#keys-and-payloads"
-    ORIGINAL_COOKIES_ONLY = "A guest's replay needs the original cookies.", "docs/reference/callers.md#in-the-proxy"
+    ORIGINAL_COOKIES_ONLY = "A guest's replay needs the original cookies.", "docs/appendix/http.md#guests-cookies"
     PYTHON_SERVER = "The web server responds to malformed requests.", "docs/http.md#rejections"
     UNIQUE_KEYS = "Every key is treated like a UUID.", "docs/reference/callers.md#who-owns-a-key"
