@@ -17,6 +17,6 @@ class Difference(Enum):
     KEY_IS_OPTIONAL = "An undecorated view honours a key, but needs none.", "docs/reference/once.md#options"
     NO_CORS = "The application adds the CORS headers.", "docs/http.md#cors"
     NO_EMPTY_QUERY = "An empty query equals a missing one.", "docs/http.md#keys-and-payloads"
-    ORIGINAL_COOKIES_ONLY = "A guest's replay needs the original cookies.", "docs/appendix/http.md#guests-cookies"
+    ORIGINAL_COOKIES_ONLY = "A guest's replay needs the original cookies.", "docs/reference/callers.md#in-the-proxy"
     PYTHON_SERVER = "The web server responds to malformed requests.", "docs/http.md#rejections"
     UNIQUE_KEYS = "Every key is treated like a UUID.", "docs/reference/callers.md#who-owns-a-key"
