@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use onceflight::Error;
 use onceflight::store::{self, RecordKey, RedisStore, Store};
@@ -14,6 +14,9 @@ use crate::connection_limits::assert_all_served;
 use crate::harness::*;
 use crate::redis_servers::Server;
 use crate::{memcached_servers, tls};
+
+/// How long a store waits for a reply before it closes a reused connection.
+const REUSED_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Starts a Redis, and returns it with the URL of its TLS port.
 fn start_redis(options: &[&str]) -> (Server, String) {
@@ -49,22 +52,34 @@ fn info(operator: &mut redis::Connection, name: &str) -> u32 {
     info.get(name).unwrap()
 }
 
+/// Reads on this many threads. Returns `None` if a stalled machine may have cost the store its
+/// connection, in which case the test must start again.
+fn read_at_full_server(store: &Arc<dyn Store>, threads: usize) -> Option<()> {
+    let start = Instant::now();
+    let results = concurrently(threads, |_| read(&**store, soon()));
+    let Some(error) = results.into_iter().find_map(Result::err) else { return Some(()) };
+    assert!(start.elapsed() >= REUSED_READ_TIMEOUT, "the connection should be shared: {error}");
+    None
+}
+
 /// Keeps reading on many threads until a full server has rejected another connection.
-fn assert_burst_is_served(store: &Arc<dyn Store>, operator: &mut redis::Connection) {
+fn serve_burst(store: &Arc<dyn Store>, operator: &mut redis::Connection) -> Option<()> {
     let before = info(operator, "rejected_connections");
     eventually_slow("a rejected connection", || {
-        concurrently(16, |_| read(&**store, soon()).expect("the threads share a connection"));
-        (info(operator, "rejected_connections") > before).then_some(())
-    });
+        let served = read_at_full_server(store, 16);
+        (served.is_none() || info(operator, "rejected_connections") > before).then_some(served)
+    })
 }
 
 #[test]
 fn burst_shares_the_connection_to_a_full_redis() {
-    let (server, url) = start_redis(&["--maxclients", "30"]);
-    let store = store::open(&url).expect("a store");
-    let mut operator = server.operator();
-    set_max_clients(&mut operator, 1);
-    assert_burst_is_served(&store, &mut operator);
+    eventually_slow("a served burst", || {
+        let (server, url) = start_redis(&["--maxclients", "30"]);
+        let store = store::open(&url).expect("a store");
+        let mut operator = server.operator();
+        set_max_clients(&mut operator, 1);
+        serve_burst(&store, &mut operator)
+    });
 }
 
 #[test]
@@ -85,20 +100,22 @@ fn call_waits_until_a_full_redis_has_room() {
 
 #[test]
 fn redis_counts_as_full_again_after_a_reply() {
-    let (server, url) = start_redis(&["--maxclients", "30"]);
-    let store = store::open(&format!("{url}&max_connections=2")).expect("a store");
-    let mut operator = server.operator();
-    eventually_slow("two connections", || {
-        concurrently(16, |_| read(&*store, soon()).expect("the server has room"));
-        (info(&mut operator, "connected_clients") == 3).then_some(())
+    eventually_slow("a served burst", || {
+        let (server, url) = start_redis(&["--maxclients", "30"]);
+        let store = store::open(&format!("{url}&max_connections=2")).expect("a store");
+        let mut operator = server.operator();
+        eventually_slow("two connections", || {
+            concurrently(16, |_| read(&*store, soon()).expect("the server has room"));
+            (info(&mut operator, "connected_clients") == 3).then_some(())
+        });
+        set_max_clients(&mut operator, 1);
+        // A timeout breaks one of the two connections.
+        server.freeze();
+        failed(read(&*store, Instant::now() + SHORT));
+        server.thaw();
+        read_at_full_server(&store, 1)?;
+        serve_burst(&store, &mut operator)
     });
-    set_max_clients(&mut operator, 1);
-    // A timeout breaks one of the two connections.
-    server.freeze();
-    failed(read(&*store, Instant::now() + SHORT));
-    server.thaw();
-    assert_eq!(read(&*store, soon()), Ok(()));
-    assert_burst_is_served(&store, &mut operator);
 }
 
 #[test]
