@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::sync::mpsc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http_body_util::{BodyExt, Empty};
 use hyper::Request;
@@ -71,7 +71,11 @@ impl Http2Client {
 }
 
 fn start_proxy(backend: &str) -> Proxy {
-    let timeout = CLIENT_TIMEOUT.as_millis().to_string();
+    start_proxy_with_timeout(backend, CLIENT_TIMEOUT)
+}
+
+fn start_proxy_with_timeout(backend: &str, client_timeout: Duration) -> Proxy {
+    let timeout = client_timeout.as_millis().to_string();
     Proxy::start(&[&FLAGS[..], &["--backend", backend, "--client-timeout-ms", &timeout]].concat())
 }
 
@@ -162,22 +166,64 @@ fn unread_response_is_kept_until_memory_is_short() {
     assert_eq!(client.read(second), None);
 }
 
-#[test]
-fn slow_readers_are_not_reset_while_memory_is_short() {
+/// Reads two responses steadily for twice the timeout. Each timeout sees less than a default frame
+/// of 16 KiB. After a reset, the error is the duration of the slowest step.
+fn read_slowly(client_timeout: Duration) -> Result<(), Duration> {
+    const STEPS_PER_TIMEOUT: u32 = 20;
+    const STEP_LEN: u32 = 512;
     let (backend, _) = sized_backend();
-    let proxy = start_proxy(&backend.url);
-    let mut client = Http2Client::connect(&proxy, 16 << 10);
+    let proxy = start_proxy_with_timeout(&backend.url, client_timeout);
+    let mut client = Http2Client::connect(&proxy, STEP_LEN);
+    let mut step_start = Instant::now();
+    let mut slowest_step = Duration::ZERO;
     let mut bodies = ["1", "2"].map(|key| client.order(key, LARGE));
-    let mut received = 0;
-    for _ in 0..40 {
-        thread::sleep(CLIENT_TIMEOUT / 20);
-        for body in &mut bodies {
-            received += client.wait(body.frame()).unwrap().unwrap().into_data().unwrap().len();
+    for _ in 0..2 * STEPS_PER_TIMEOUT {
+        thread::sleep(client_timeout / STEPS_PER_TIMEOUT);
+        let is_intact = bodies.iter_mut().all(|body| client.wait(body.frame()).unwrap().is_ok())
+            && used(&proxy) == 2 * LARGE;
+        slowest_step = slowest_step.max(step_start.elapsed());
+        step_start = Instant::now();
+        if !is_intact {
+            return Err(slowest_step);
         }
     }
-    assert_eq!(used(&proxy), 2 * LARGE);
-    let rest: Option<usize> = bodies.into_iter().map(|body| client.read(body)).sum();
-    assert_eq!(rest, Some(2 * LARGE - received));
+    Ok(())
+}
+
+#[test]
+fn slow_readers_are_not_reset_while_memory_is_short() {
+    let mut client_timeout = CLIENT_TIMEOUT;
+    // A reset is correct if the machine has stalled the reader, so the test then allows more time.
+    while let Err(slowest_step) = read_slowly(client_timeout) {
+        assert!(slowest_step > client_timeout / 4, "a steady reader was reset");
+        client_timeout *= 2;
+    }
+}
+
+/// Otherwise a client that reads its responses in order would wait forever.
+#[test]
+fn connection_window_goes_to_the_oldest_waiting_response() {
+    const CONNECTION_WINDOW: u32 = 256 << 10;
+    // A response fits into the window, but not into the proxy's send buffer.
+    const LEN: usize = 200_000;
+    let (backend, _) = sized_backend();
+    let proxy = Proxy::for_backend(&backend, &[]);
+    let mut client = Http2Client::with_connection_window(&proxy, AMPLE_WINDOW, CONNECTION_WINDOW);
+    let fills_window = client.order("fills-window", CONNECTION_WINDOW as usize);
+    let oldest = client.order("oldest", LEN);
+    let _newer: Vec<_> = (0..20).map(|key| client.order(&key.to_string(), LEN)).collect();
+    // Unlike reading, dropping a body reopens the whole window with one update.
+    drop(fills_window);
+    assert_eq!(client.read(oldest), Some(LEN));
+}
+
+#[test]
+fn responses_behind_a_closed_connection_window_are_reset() {
+    let (backend, _) = sized_backend();
+    let proxy = start_proxy(&backend.url);
+    let mut client = Http2Client::with_connection_window(&proxy, AMPLE_WINDOW, WINDOW);
+    let _unread = ["1", "2"].map(|key| client.order(key, LARGE));
+    wait_for_reset(&proxy);
 }
 
 #[test]

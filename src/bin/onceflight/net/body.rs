@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use super::BoxError;
 
 /// The result of polling a body for its next frame.
-pub type FramePoll = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
+pub type FramePoll<D = Bytes> = Poll<Option<Result<Frame<D>, BoxError>>>;
 
 pub enum Body {
     /// The remainder of the body is in memory.

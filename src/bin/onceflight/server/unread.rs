@@ -8,19 +8,24 @@
 //! [`TimedBody`] therefore controls a timer that belongs to the stream's task, and
 //! [`StreamExecutor`] ends the task when that timer expires. Ending the task resets the stream and
 //! frees its unsent data.
+//!
+//! [`TimedData`] reports the client's progress within a frame. Smaller frames would show progress
+//! too, but hyper would then divide the connection's window among all waiting responses. A client
+//! that reads them one after another would never receive the end of the first.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
-use std::mem;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::future::select;
 use http_body::{Body, Frame, SizeHint};
 use hyper::rt::Executor;
 use onceflight::layers::Memory;
+use parking_lot::Mutex;
 
 use super::Reply;
 use crate::net::{BoxError, FramePoll, IdleTimer};
@@ -28,12 +33,11 @@ use crate::net::{BoxError, FramePoll, IdleTimer};
 /// The length up to which [`Memory`] does not count a body.
 const MAX_UNCOUNTED_LEN: usize = 4 << 10;
 
-/// The maximum length of the parts into which a frame is split. Each part restarts the timeout.
-/// The value is HTTP/2's default frame size.
-const MAX_PART_LEN: usize = 16 << 10;
+/// How often a running timer checks the client's progress and the memory.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a response that has exceeded the timeout checks whether memory has become short.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// When a response last produced or sent data.
+type LastProgress = Arc<Mutex<Instant>>;
 
 tokio::task_local! {
     /// The timer of the current stream, if its response holds memory.
@@ -50,24 +54,24 @@ pub struct StreamExecutor {
 /// task of a [`StreamExecutor`].
 pub struct TimedBody {
     body: Reply,
-    is_timed: bool,
-    /// The rest of the current frame.
-    unsent: Bytes,
+    /// `None` if the body has no timeout.
+    last_progress: Option<LastProgress>,
+    /// The end of a buffered body, after the rest has been passed on.
+    last_byte: Option<Bytes>,
+}
+
+/// The data of a frame. Sending any part of it restarts its stream's timeout.
+pub struct TimedData {
+    bytes: Bytes,
+    last_progress: Option<LastProgress>,
 }
 
 struct UnreadTimer {
     memory: Memory,
-    state: State,
-    idle_timer: IdleTimer,
-}
-
-#[derive(Clone, Copy)]
-enum State {
-    Stopped,
-    /// The response waits for the client's window.
-    Running,
-    /// The timeout has passed, but memory was not short.
-    Overdue,
+    /// Whether the response waits for the client's window.
+    is_running: bool,
+    last_progress: LastProgress,
+    next_check: IdleTimer,
 }
 
 impl<F: Future + Send + 'static> Executor<F> for StreamExecutor {
@@ -91,100 +95,119 @@ impl TimedBody {
     pub fn new(body: Reply, memory: Option<Memory>) -> Self {
         let may_count =
             || body.size_hint().exact().is_none_or(|len| len > MAX_UNCOUNTED_LEN as u64);
-        let memory = memory.filter(|_| may_count());
-        let is_timed = memory.is_some();
-        if let Some(memory) = memory {
-            let idle_timer = IdleTimer::default();
-            let running = UnreadTimer { memory, state: State::Running, idle_timer };
-            TIMER.with(|timer| timer.replace(Some(running)));
-        }
-        Self { body, is_timed, unsent: Bytes::new() }
+        let last_progress = memory.filter(|_| may_count()).map(UnreadTimer::start);
+        Self { body, last_progress, last_byte: None }
     }
 
-    /// Splits off the next part of the current frame.
-    ///
-    /// hyper queues a whole part as soon as the window has room for one byte of it, and the task
-    /// ends with the last part. A queued part would then keep the whole frame in memory without a
-    /// timer. The last part is therefore a single byte.
-    fn next_part(&mut self) -> Bytes {
-        self.unsent.split_to((self.unsent.len() - 1).clamp(1, MAX_PART_LEN))
-    }
-}
-
-impl Body for TimedBody {
-    type Data = Bytes;
-    type Error = BoxError;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
-        if !self.is_timed {
+    fn poll_bytes(&mut self, cx: &mut Context<'_>) -> FramePoll {
+        let Some(last_progress) = &self.last_progress else {
             return Pin::new(&mut self.body).poll_frame(cx);
+        };
+        if let Some(last_byte) = self.last_byte.take() {
+            return Poll::Ready(Some(Ok(Frame::data(last_byte))));
         }
-        if !self.unsent.is_empty() {
-            set_timer(State::Running);
-            return Poll::Ready(Some(Ok(Frame::data(self.next_part()))));
-        }
+        let known_len = self.body.size_hint().lower();
         // The time that the body takes to produce a frame does not count against the client.
-        set_timer(State::Stopped);
+        UnreadTimer::set_running(false);
         let mut frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         // A body of known length has several frames only if it was too large to buffer. A reset
         // would free no memory, and would lose a response that cannot be replayed.
         if self.body.size_hint().exact().is_some_and(|remaining| remaining > 0) {
-            self.is_timed = false;
+            self.last_progress = None;
             return Poll::Ready(frame);
         }
-        set_timer(State::Running);
+        *last_progress.lock() = Instant::now();
+        UnreadTimer::set_running(true);
+        // hyper queues a whole frame as soon as the window has room for one byte, and the task ends
+        // with the last frame. Holding back one byte of a buffered body keeps the task and its
+        // timer alive until the window has room for all of it.
         if let Some(Ok(frame)) = &mut frame
             && let Some(data) = frame.data_mut()
             && data.len() > MAX_UNCOUNTED_LEN
+            && data.len() as u64 == known_len
         {
-            self.unsent = mem::take(data);
-            *data = self.next_part();
+            self.last_byte = Some(data.split_off(data.len() - 1));
         }
         Poll::Ready(frame)
     }
+}
+
+impl Body for TimedBody {
+    type Data = TimedData;
+    type Error = BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll<TimedData> {
+        self.poll_bytes(cx).map_ok(|frame| {
+            frame.map_data(|bytes| TimedData { bytes, last_progress: self.last_progress.clone() })
+        })
+    }
 
     fn is_end_stream(&self) -> bool {
-        self.unsent.is_empty() && self.body.is_end_stream()
+        self.last_byte.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        if self.unsent.is_empty() { self.body.size_hint() } else { SizeHint::new() }
+        if self.last_byte.is_none() { self.body.size_hint() } else { SizeHint::new() }
     }
 }
 
-/// Sets the state of the current stream's timer.
-fn set_timer(state: State) {
-    TIMER.with(|timer| {
-        if let Some(timer) = &mut *timer.borrow_mut() {
-            timer.enter(state);
+impl Buf for TimedData {
+    fn remaining(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    fn advance(&mut self, len: usize) {
+        self.bytes.advance(len);
+        if let Some(last_progress) = &self.last_progress {
+            *last_progress.lock() = Instant::now();
         }
-    });
+    }
 }
 
 impl UnreadTimer {
-    fn enter(&mut self, state: State) {
-        self.state = state;
-        self.idle_timer.restart();
+    /// Gives the current stream a running timer.
+    fn start(memory: Memory) -> LastProgress {
+        let last_progress = Arc::new(Mutex::new(Instant::now()));
+        let running = Self {
+            memory,
+            is_running: true,
+            last_progress: Arc::clone(&last_progress),
+            next_check: IdleTimer::default(),
+        };
+        TIMER.with(|timer| timer.replace(Some(running)));
+        last_progress
+    }
+
+    /// Stops or resumes the current stream's timer.
+    fn set_running(is_running: bool) {
+        TIMER.with(|timer| {
+            if let Some(timer) = &mut *timer.borrow_mut() {
+                timer.is_running = is_running;
+            }
+        });
     }
 
     /// Becomes ready when the response has been unread for `idle_timeout`, and memory is short.
     fn poll(&mut self, cx: &mut Context<'_>, idle_timeout: Duration) -> Poll<()> {
+        if !self.is_running {
+            return Poll::Pending;
+        }
         loop {
-            let timeout = match self.state {
-                State::Stopped => return Poll::Pending,
-                State::Running => idle_timeout,
-                State::Overdue => RECHECK_INTERVAL,
-            };
-            ready!(self.idle_timer.poll(cx, timeout));
+            ready!(self.next_check.poll(cx, CHECK_INTERVAL));
+            let is_overdue = self.last_progress.lock().elapsed() >= idle_timeout;
             // Requests are rejected at three quarters of the limit, so resets must begin earlier.
-            if self.memory.used() > self.memory.limit() / 2 {
+            if is_overdue && self.memory.used() > self.memory.limit() / 2 {
                 log::warn!(
                     "an HTTP/2 response was reset, because it was unread for --client-timeout-ms \
                      and more than half of --max-body-memory is in use"
                 );
                 return Poll::Ready(());
             }
-            self.enter(State::Overdue);
+            self.next_check.restart();
         }
     }
 }
