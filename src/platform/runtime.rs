@@ -23,7 +23,7 @@ pub(crate) fn block(
     if compat::is_worker()
         && let Ok(runtime) = tokio::runtime::Handle::try_current()
     {
-        return worker::block(&runtime, until, leader, sleep);
+        return worker::block(&runtime, until, &leader, &sleep);
     }
     sleep(until);
     true
@@ -153,11 +153,13 @@ mod worker {
         on_new_thread: Option<JoinHandle<()>>,
     }
 
+    /// Blocks a worker. This function is not generic, because `block_in_place` would compile
+    /// another tokio task for each table type.
     pub(super) fn block(
         runtime: &Handle,
         until: Timestamp,
-        leader: impl Fn() -> Option<u32>,
-        sleep: impl Fn(Timestamp),
+        leader: &dyn Fn() -> Option<u32>,
+        sleep: &dyn Fn(Timestamp),
     ) -> bool {
         let me = thread::serial();
         let has_threads = runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
