@@ -13,14 +13,16 @@ pub(crate) mod join;
 pub(crate) mod scheduling;
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::num::NonZero;
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use crate::platform::{exit, fork};
 
 struct Registry {
-    free: BTreeSet<u32>,
+    /// The numbers of threads that have exited. The lowest is reused first.
+    free: BinaryHeap<Reverse<u32>>,
     last: u32,
     /// The serial number and OS thread ID of each thread, indexed by its number minus one. Both
     /// values are zero after the thread exits.
@@ -28,13 +30,13 @@ struct Registry {
 }
 
 impl Registry {
-    const EMPTY: Self = Self { free: BTreeSet::new(), last: 0, names: Vec::new() };
+    const EMPTY: Self = Self { free: BinaryHeap::new(), last: 0, names: Vec::new() };
 
     fn allocate(&mut self, name: (u32, u32)) -> u32 {
-        let number = self.free.pop_first().unwrap_or_else(|| {
+        let Reverse(number) = self.free.pop().unwrap_or_else(|| {
             self.names.push((0, 0));
             self.last += 1;
-            self.last
+            Reverse(self.last)
         });
         self.names[number as usize - 1] = name;
         number
@@ -42,7 +44,7 @@ impl Registry {
 
     fn release(&mut self, number: u32) {
         self.names[number as usize - 1] = (0, 0);
-        self.free.insert(number);
+        self.free.push(Reverse(number));
     }
 }
 
