@@ -67,6 +67,16 @@ impl IdempotencyTable {
         requests: impl IntoIterator<Item = Request<'t, 'r>>,
         work: impl FnMut(&[usize]) -> Result<Vec<Response>, E>,
     ) -> Result<Vec<Result<Outcome<Response>, Error>>, E> {
+        let (batch, firsts) = self.new_batch(requests);
+        many::run(batch, &firsts, work)
+    }
+
+    /// Returns a batch of the distinct requests, and the [`many::first_indexes`] of all requests.
+    /// This is a separate function, so that its stack is free again when the work runs.
+    fn new_batch<'t, 'r>(
+        &'t self,
+        requests: impl IntoIterator<Item = Request<'t, 'r>>,
+    ) -> (StoreBatch<'t>, Vec<usize>) {
         let shared = &self.shared;
         let claim_request = |request: Request<'t, 'r>| {
             if !Arc::ptr_eq(request.shared(), shared) {
@@ -91,7 +101,7 @@ impl IdempotencyTable {
         }
         let claims = ClaimBatch::new(shared, open);
         let leads = HashMap::new();
-        many::run(StoreBatch { shared, claims, rejected, leads }, &firsts, work)
+        (StoreBatch { shared, claims, rejected, leads }, firsts)
     }
 }
 
