@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from types import ModuleType
 
-ADAPTERS = ["wsgi", "asgi", "django", "flask", "fastapi", "starlette", "httpx", "requests"]
+ADAPTERS = ["wsgi", "asgi", "django", "flask", "fastapi", "starlette", "httpx", "httpx2", "requests"]
 MODULES = ["onceflight", *(f"onceflight.{name}" for name in ADAPTERS)]
 LISTED_FIRST = ["Table", "dedupe", "AsyncTable", "Lead", "Response"]
 

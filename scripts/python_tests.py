@@ -54,6 +54,7 @@ def main() -> int:
     os.environ["COLUMNS"] = "400"  # pytest truncates its summary of a failure to this width.
     runs = [["django_cases.py", f"--django-database={database}"] for database in ("postgres", "mysql")]
     runs += [[file] for file in collected_files()]
+    runs += [[path.name, "--httpx=httpx2", "-k", "not OverRequests"] for path in sorted(TESTS.glob("client_*.py"))]
     failed = False
     with ThreadPoolExecutor(PROCESSES) as pool:
         names = {pool.submit(run_pytest, *run, *options): " ".join(run) for run in runs}

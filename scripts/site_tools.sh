@@ -22,5 +22,5 @@ fi
 if [[ ! -x $tools/python/bin/pdoc ]]; then
     python3 -m venv "$tools/python"
     "$tools/python/bin/python" -m pip install -q --disable-pip-version-check "pdoc==$pdoc" typing_extensions \
-        httpx requests django flask fastapi 'sqlalchemy[asyncio]'
+        httpx httpx2 requests django flask fastapi 'sqlalchemy[asyncio]'
 fi

@@ -12,14 +12,18 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-import httpx
 import requests
+import urllib3
+from httpx_library import httpx, once_httpx
 
 from onceflight.client import Coalesce, Options, alone, wish
-from onceflight.httpx import AsyncTransport, Transport
 from onceflight.requests import Adapter
 
 PATIENCE = 60
+
+# These arguments of `Server.respond` send an incomplete body. urllib3 1.26 detects that only with chunked encoding.
+FRAMING = {"transfer_encoding": "chunked"} if urllib3.__version__.startswith("1.") else {"content_length": "100"}
+TRUNCATED = {"body": b"3\r\nTea\r\n", "connection": "close", **FRAMING}
 
 
 class Server(ThreadingHTTPServer):
@@ -98,7 +102,7 @@ class Httpx:
     errors = httpx.TransportError
 
     def __init__(self, coalesce=None):
-        self.client = httpx.Client(transport=Transport(coalesce) if coalesce else None, timeout=PATIENCE)
+        self.client = httpx.Client(transport=once_httpx.Transport(coalesce) if coalesce else None, timeout=PATIENCE)
 
     def send(self, method, url, **arguments):
         return self.client.request(method, url, **arguments)
@@ -117,7 +121,9 @@ class AsyncHttpx:
         self.loop = asyncio.new_event_loop()
         self.thread = threading.Thread(target=self.loop.run_forever)
         self.thread.start()
-        self.client = httpx.AsyncClient(transport=AsyncTransport(coalesce) if coalesce else None, timeout=PATIENCE)
+        self.client = httpx.AsyncClient(
+            transport=once_httpx.AsyncTransport(coalesce) if coalesce else None, timeout=PATIENCE
+        )
 
     def send(self, method, url, **arguments):
         request = self.client.request(method, url, **arguments)

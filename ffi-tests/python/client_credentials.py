@@ -9,11 +9,10 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 
-import httpx
 import requests
 from client_cases import PATIENCE, Server
+from httpx_library import httpx, once_httpx
 
-import onceflight.httpx
 import onceflight.requests
 from onceflight.client import Coalesce, caller, wish
 
@@ -149,7 +148,7 @@ class OverHttpx(AddedCredential, unittest.TestCase):
     transport = TokenTransport
 
     def connect(self):
-        self.client = onceflight.httpx.Client(transport=self.transport(), coalesce=self.coalesce, timeout=PATIENCE)
+        self.client = once_httpx.Client(transport=self.transport(), coalesce=self.coalesce, timeout=PATIENCE)
         self.addCleanup(self.client.close)
         return self.client.request
 
@@ -181,7 +180,7 @@ class OverAsyncHttpx(AddedCredential, unittest.TestCase):
     def connect(self):
         # Each request has its own event loop, so no connection may outlive its request.
         transport = AsyncTokenTransport(limits=httpx.Limits(max_keepalive_connections=0))
-        client = onceflight.httpx.AsyncClient(transport=transport, coalesce=self.coalesce, timeout=PATIENCE)
+        client = once_httpx.AsyncClient(transport=transport, coalesce=self.coalesce, timeout=PATIENCE)
         return lambda method, url: asyncio.run(client.request(method, url))
 
 

@@ -4,12 +4,11 @@ import asyncio
 import queue
 import unittest
 
-import httpx
 from client_cases import PATIENCE, AsyncHttpx, Case, Httpx, Requests
+from httpx_library import httpx, once_httpx
 from test_hangs import BRIEF, Clock, Hangs
 
 from onceflight.client import Coalesce, wish
-from onceflight.httpx import AsyncTransport
 
 from support import Thread, until
 
@@ -129,7 +128,7 @@ class OverAsyncHttpx(Cases, unittest.TestCase):
 
         async def main():
             async with httpx.AsyncClient(
-                transport=AsyncTransport(coalesce, httpx.MockTransport(hang)), timeout=PATIENCE
+                transport=once_httpx.AsyncTransport(coalesce, httpx.MockTransport(hang)), timeout=PATIENCE
             ) as client:
                 tasks = {}
                 for waiting, name in enumerate("ABCD"):

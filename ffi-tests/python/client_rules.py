@@ -21,13 +21,12 @@ from pathlib import Path
 from unittest import mock
 
 import anyio
-import httpx
 import requests
 import trio
 import urllib3
-from client_cases import PATIENCE, AsyncHttpx, Case, Httpx, Requests, Server
+from client_cases import PATIENCE, TRUNCATED, AsyncHttpx, Case, Httpx, Requests, Server
+from httpx_library import httpx, once_httpx
 
-import onceflight.httpx
 import onceflight.requests
 from onceflight._client.policy import MAX_SCOPES, Writes
 from onceflight._client.read_ahead import ReadAhead
@@ -52,13 +51,13 @@ def vectors(*kinds):
 
 class OurHttpx(Httpx):
     def __init__(self, coalesce=None):
-        self.client = onceflight.httpx.Client(coalesce=coalesce, timeout=PATIENCE)
+        self.client = once_httpx.Client(coalesce=coalesce, timeout=PATIENCE)
 
 
 class OurAsyncHttpx(AsyncHttpx):
     def __init__(self, coalesce=None):
         super().__init__()
-        self.client = onceflight.httpx.AsyncClient(coalesce=coalesce, timeout=PATIENCE)
+        self.client = once_httpx.AsyncClient(coalesce=coalesce, timeout=PATIENCE)
 
 
 class OurRequests(Requests):
@@ -153,16 +152,15 @@ class Adapters(Case):
 
     def test_errors_report_the_known_state(self):
         client = self.client(retry_for=0)
-        broken = {"content_length": "100", "connection": "close"}
         cases = [
             ("POST", {}, 0, {}, (True, None, False)),
             ("POST", KEYED, 0, {}, (True, None, True)),
             ("GET", {}, 0, {}, (True, None, True)),
-            ("POST", {}, 201, broken, (True, 201, False)),
-            ("POST", {}, 429, broken, (True, 429, False)),
+            ("POST", {}, 201, TRUNCATED, (True, 201, False)),
+            ("POST", {}, 429, TRUNCATED, (True, 429, False)),
         ]
-        for method, headers, status, response_headers, expected in cases:
-            self.server.respond(status, b"cut off", **response_headers)
+        for method, headers, status, response, expected in cases:
+            self.server.respond(status, **response)
             with self.assertRaises(client.errors) as caught:
                 client.send(method, self.server.url, headers=headers)
             self.assertEqual(tuple(known(caught.exception)), expected)
@@ -382,26 +380,26 @@ class Settings(unittest.TestCase):
     def test_environment_proxies_are_used(self):
         with mock.patch.dict(os.environ, {"http_proxy": self.proxy.url, "no_proxy": "", "NO_PROXY": ""}):
             clients = [
-                httpx.Client(transport=onceflight.httpx.Transport()),
-                onceflight.httpx.Client(),
+                httpx.Client(transport=once_httpx.Transport()),
+                once_httpx.Client(),
                 onceflight.requests.Session(),
             ]
             for client in clients:
                 self.proxy.respond(200, b"by the proxy")
                 self.assertEqual(client.get(self.server.url).content, b"by the proxy")
                 client.close()
-            direct = onceflight.httpx.Client(trust_env=False)
+            direct = once_httpx.Client(trust_env=False)
             self.assertEqual(direct.get(self.server.url).content, b"straight")
 
     def test_proxy_and_mount_arguments_are_used(self):
         mounted = httpx.MockTransport(lambda request: httpx.Response(200, text="mounted"))
-        with onceflight.httpx.Client(proxy=self.proxy.url, mounts={"all://shop.example": mounted}) as client:
+        with once_httpx.Client(proxy=self.proxy.url, mounts={"all://shop.example": mounted}) as client:
             self.assertEqual(client.get(self.server.url).content, b"by the proxy")
             self.assertEqual(client.get("http://shop.example").text, "mounted")
-        transport = onceflight.httpx.Transport(trust_env=False, limits=httpx.Limits(max_connections=1))
+        transport = once_httpx.Transport(trust_env=False, limits=httpx.Limits(max_connections=1))
         self.assertEqual(httpx.Client(transport=transport).get(self.server.url).content, b"straight")
         with self.assertRaisesRegex(TypeError, "verify"):
-            onceflight.httpx.Transport(transport=mounted, verify=False)
+            once_httpx.Transport(transport=mounted, verify=False)
 
     def test_proxy_error_counts_as_possibly_sent(self):
         """A proxy may have forwarded the request before its connection broke, so a retry could pay twice."""
@@ -471,7 +469,7 @@ class Streams(unittest.TestCase):
 
     def streams(self, method):
         """Sends a request with each client, and yields the client and an iterator over the response body."""
-        for client in (httpx.Client(transport=onceflight.httpx.Transport()), onceflight.httpx.Client()):
+        for client in (httpx.Client(transport=once_httpx.Transport()), once_httpx.Client()):
             self.addCleanup(client.close)
             with client.stream(method, self.server.url, timeout=PATIENCE) as response:
                 yield client, response.iter_raw()
@@ -508,7 +506,7 @@ class Streams(unittest.TestCase):
 
     def test_follower_gets_the_complete_body_after_the_leader_leaves(self):
         for transport in (None, Wrapper()):
-            client = onceflight.httpx.Client(timeout=PATIENCE, transport=transport)
+            client = once_httpx.Client(timeout=PATIENCE, transport=transport)
             self.addCleanup(client.close)
             self.server.respond(201, self.chunks)
             with client.stream("POST", self.server.url) as response:
@@ -524,7 +522,7 @@ class Streams(unittest.TestCase):
 
     def test_responses_may_be_collected_before_they_are_read(self):
         """Followers must not hang while the leader leaves its response unread."""
-        client, session = onceflight.httpx.Client(timeout=PATIENCE), onceflight.requests.Session()
+        client, session = once_httpx.Client(timeout=PATIENCE), onceflight.requests.Session()
         body = b"paid" * 100_000
         for each, send, read in (
             (
@@ -561,7 +559,7 @@ class Streams(unittest.TestCase):
     def test_tasks_may_collect_responses_before_they_are_read(self):
         async def send_twice():
             received = []
-            async with onceflight.httpx.AsyncClient(timeout=PATIENCE) as client:
+            async with once_httpx.AsyncClient(timeout=PATIENCE) as client:
 
                 async def send():
                     received.append(await client.send(client.build_request("POST", self.server.url), stream=True))
@@ -578,11 +576,11 @@ class Streams(unittest.TestCase):
     def test_threads_and_the_tasks_of_any_loop_share_a_response(self):
         """Only the leader's event loop can read its response, so followers must not try to."""
         url, body, coalesce = self.server.url, b"paid" * 100_000, Coalesce(mutation_ttl=LONG)
-        client = onceflight.httpx.Client(timeout=PATIENCE, coalesce=coalesce)
+        client = once_httpx.Client(timeout=PATIENCE, coalesce=coalesce)
         self.addCleanup(client.close)
 
         async def post():
-            async with onceflight.httpx.AsyncClient(timeout=PATIENCE, coalesce=coalesce) as client:
+            async with once_httpx.AsyncClient(timeout=PATIENCE, coalesce=coalesce) as client:
                 return await client.post(url)
 
         def collect(send):
@@ -591,7 +589,7 @@ class Streams(unittest.TestCase):
             return [first.read(), second.content]
 
         async def collect_in_a_loop(send):
-            async with onceflight.httpx.AsyncClient(timeout=PATIENCE, coalesce=coalesce) as client:
+            async with once_httpx.AsyncClient(timeout=PATIENCE, coalesce=coalesce) as client:
                 first = await client.send(client.build_request("POST", url), stream=True)
                 second = await anyio.to_thread.run_sync(send)
                 return [await first.aread(), second.content]
@@ -605,7 +603,7 @@ class Streams(unittest.TestCase):
                 self.assertEqual(lead(send), [body] * 2)
 
     def test_response_can_be_closed_as_read_ahead_starts(self):
-        client, start = onceflight.httpx.Client(timeout=PATIENCE, transport=Wrapper()), ReadAhead.start
+        client, start = once_httpx.Client(timeout=PATIENCE, transport=Wrapper()), ReadAhead.start
         self.addCleanup(client.close)
         self.server.respond(201, b"paid" * 100_000)
         request = client.build_request("POST", self.server.url)
@@ -627,7 +625,7 @@ class Streams(unittest.TestCase):
             if event.kind == "declined":
                 received.put(pool.submit(next, body).result(PATIENCE))
 
-        client = onceflight.httpx.Client(coalesce=Coalesce(max_response=100_000, on_event=on_event), timeout=PATIENCE)
+        client = once_httpx.Client(coalesce=Coalesce(max_response=100_000, on_event=on_event), timeout=PATIENCE)
         self.addCleanup(client.close)
         self.server.respond(201, self.chunks)
         body = client.send(client.build_request("POST", self.server.url), stream=True).iter_raw()
@@ -641,7 +639,7 @@ class Streams(unittest.TestCase):
         self.assertEqual(first + b"".join(body), b"x" * 150_000 + b"y" * 150_000)
 
     def test_streamed_response_is_replayed_to_a_duplicate(self):
-        client = onceflight.httpx.Client(timeout=PATIENCE, coalesce=Coalesce(mutation_ttl=LONG))
+        client = once_httpx.Client(timeout=PATIENCE, coalesce=Coalesce(mutation_ttl=LONG))
         self.addCleanup(client.close)
         self.server.respond(201, b"paid" * 100_000)
         with client.stream("POST", self.server.url) as response:
@@ -657,7 +655,7 @@ class Streams(unittest.TestCase):
     def test_large_response_is_not_copied_needlessly(self):
         """Joining the chunks needs twice the body's size, so one more copy would exceed the bound."""
         size = 8 << 20
-        client = onceflight.httpx.Client(timeout=PATIENCE)
+        client = once_httpx.Client(timeout=PATIENCE)
         session = onceflight.requests.Session()
         for each in (client, session):
             self.addCleanup(each.close)
@@ -669,7 +667,7 @@ class Streams(unittest.TestCase):
             self.assertLess(peak, 2.5 * size, each)
 
     def test_identical_request_inside_a_stream_is_sent(self):
-        client = onceflight.httpx.Client(timeout=PATIENCE)
+        client = once_httpx.Client(timeout=PATIENCE)
         self.addCleanup(client.close)
         self.server.respond(200, self.chunks)
         self.server.respond(200, b"another")
@@ -689,7 +687,7 @@ class Races(unittest.TestCase):
         server = Server()
         self.addCleanup(server.server_close)
         self.addCleanup(server.shutdown)
-        client = onceflight.httpx.Client(timeout=PATIENCE, coalesce=Coalesce(mutation_ttl=LONG))
+        client = once_httpx.Client(timeout=PATIENCE, coalesce=Coalesce(mutation_ttl=LONG))
         self.addCleanup(client.close)
         for body in (b"tea", b"coffee"):
             server.respond(201, b"old")
@@ -738,7 +736,7 @@ class Trio(unittest.TestCase):
             received.append((await client.post(server.url.replace("127.0.0.1", "localhost"))).content)
 
         async def main():
-            async with onceflight.httpx.AsyncClient(timeout=PATIENCE) as client, trio.open_nursery() as nursery:
+            async with once_httpx.AsyncClient(timeout=PATIENCE) as client, trio.open_nursery() as nursery:
                 for _ in range(50):
                     nursery.start_soon(post, client)
                 while client.coalesce.table.stats().waiting < 49:

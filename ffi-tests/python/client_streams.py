@@ -7,16 +7,16 @@ import threading
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from itertools import product
 from unittest import mock
 
 import anyio
-import httpx
 import requests
-from client_cases import PATIENCE, Case
+from client_cases import PATIENCE, TRUNCATED, Case
 from client_rules import OurAsyncHttpx, OurHttpx, OurRequests
+from httpx_library import httpx, once_httpx
 
-import onceflight.httpx
 import onceflight.requests
 from onceflight._client.shared import SharedRequest
 from onceflight.client import Coalesce
@@ -33,11 +33,11 @@ def until(condition):
         time.sleep(0.001)
 
 
-class Threads(Case, unittest.TestCase):
+class StreamCase(Case):
     def openers(self, **options):
         """Yields a function for each client that sends a request and returns the response and an iterator over its
         body."""
-        client = onceflight.httpx.Client(coalesce=Coalesce(**options), trust_env=False)
+        client = once_httpx.Client(coalesce=Coalesce(**options), trust_env=False)
         session = onceflight.requests.Session(Coalesce(**options))
         session.trust_env = False
 
@@ -60,12 +60,14 @@ class Threads(Case, unittest.TestCase):
         self.server.received.clear()
         return chunks
 
+
+class Threads(StreamCase, unittest.TestCase):
     def test_late_caller_reads_the_stream_from_its_start(self):
         for method, kind in product(("GET", "POST"), (EVENTS, LINES)):
             for open_stream in self.openers():
                 with self.subTest(method=method, kind=kind, open_stream=open_stream):
                     chunks = self.stream(kind)
-                    response, first = open_stream(method)
+                    response, first = copy_context().run(open_stream, method)  # This is another caller.
                     chunks.put(b"Tea")
                     self.assertEqual(next(first), b"Tea")
                     (head, second), (_, slow) = open_stream(method), open_stream(method)
@@ -132,7 +134,7 @@ class Threads(Case, unittest.TestCase):
 
     def test_truncated_stream_is_an_error_for_all_readers(self):
         for open_stream in self.openers(ttl=LONG):
-            self.server.respond(200, b"Tea", content_type=EVENTS, content_length="10", connection="close")
+            self.server.respond(200, content_type=EVENTS, **TRUNCATED)
             for _, body in [open_stream("POST"), open_stream("POST")]:
                 self.assertRaises((httpx.TransportError, requests.RequestException), list, body)
             self.assertEqual(open_stream.table.stats().completed, 0)
@@ -144,7 +146,7 @@ class Threads(Case, unittest.TestCase):
 
         public = {"content-type": EVENTS, "cache-control": "public"}
         fake = httpx.MockTransport(lambda _: httpx.Response(200, headers=public, content=events()))
-        with onceflight.httpx.Client(transport=fake) as client, client.stream("GET", self.server.url) as one:
+        with once_httpx.Client(transport=fake) as client, client.stream("GET", self.server.url) as one:
             first = one.iter_raw()
             self.assertEqual(next(first), b"MainThread")
             with client.stream("GET", self.server.url) as other:
@@ -161,15 +163,63 @@ class Threads(Case, unittest.TestCase):
             self.assertEqual(([b"".join(body) for body in bodies], len(self.server.received)), ([b"zip"] * 2, 2))
 
 
+class Unchunked(unittest.TestCase):
+    """Tests requests against a server that does not use chunked encoding."""
+
+    def open(self, kind, length=None):
+        """Returns a response whose head has arrived, and the server's end of its connection."""
+        session = onceflight.requests.Session()
+        session.trust_env = False
+        self.addCleanup(session.close)
+        with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
+            url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+            response = pool.submit(session.post, url, stream=True, timeout=PATIENCE, headers={"Idempotency-Key": "7"})
+            connection = listener.accept()[0]
+            self.addCleanup(connection.close)
+            framing = "" if length is None else f"content-length: {length}\r\n"
+            connection.sendall(f"HTTP/1.1 200 OK\r\ncontent-type: {kind}\r\n{framing}\r\n".encode())
+            return response.result(), connection
+
+    def test_events_are_delivered_as_they_arrive(self):
+        for kind, length in product((EVENTS, LINES), (None, 8)):
+            response, connection = self.open(kind, length)
+            lines = response.iter_lines()
+            for event in b"one", b"two":
+                connection.sendall(event + b"\n")
+                self.assertEqual(next(lines), event)
+            if length is None:
+                connection.shutdown(socket.SHUT_WR)
+            self.assertEqual(list(lines), [])
+
+    def test_empty_stream_ends(self):
+        self.assertEqual(self.open(EVENTS, length=0)[0].content, b"")
+
+    def test_truncated_stream_is_an_error(self):
+        response, connection = self.open(EVENTS, length=8)
+        connection.sendall(b"one\n")
+        connection.shutdown(socket.SHUT_WR)
+        self.assertRaises(requests.RequestException, list, response.iter_lines())
+
+    def test_reads_of_other_bodies_keep_their_sizes(self):
+        response, connection = self.open("application/octet-stream")
+        with ThreadPoolExecutor(1) as pool:
+            records = pool.submit(list, response.iter_content(16))
+            for size in [4, 12] * 3:
+                connection.sendall(bytes(size))
+                time.sleep(0.01)  # The pause lets each part arrive separately.
+            connection.shutdown(socket.SHUT_WR)
+            self.assertEqual(records.result(), [bytes(16)] * 3)
+
+
 class Tasks(Case, unittest.TestCase):
     def test_stream_continues_after_the_first_task_is_cancelled(self):
         async def main(chunks):
-            async with onceflight.httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as client:
+            async with once_httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as client:
                 async with client.stream("POST", self.server.url) as one:
                     first = one.aiter_raw()
+                    other = await client.send(client.build_request("POST", self.server.url), stream=True)
                     chunks.put(b"Tea")
                     await first.__anext__()
-                    other = await client.send(client.build_request("POST", self.server.url), stream=True)
                     with anyio.move_on_after(0.01):
                         await first.__anext__()
                 chunks.put(b" is ready")

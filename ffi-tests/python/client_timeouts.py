@@ -12,11 +12,10 @@ from itertools import product
 from unittest import mock
 
 import anyio
-import httpx
 import requests
 from client_cases import PATIENCE
+from httpx_library import httpx, once_httpx
 
-import onceflight.httpx
 import onceflight.requests
 from onceflight._client.shared import SharedRequest
 from onceflight.client import Coalesce, known
@@ -69,7 +68,7 @@ class Case(unittest.TestCase):
 class Threads(Case):
     def clients(self):
         """Yields each client with its `Coalesce` and a function that builds a read timeout."""
-        client, coalesce = onceflight.httpx.Client(trust_env=False), Coalesce()
+        client, coalesce = once_httpx.Client(trust_env=False), Coalesce()
         session = onceflight.requests.Session(coalesce)
         session.trust_env = False
         with client, session:
@@ -118,7 +117,7 @@ class Threads(Case):
 
     def test_follower_sends_after_the_leaders_pool_timeout(self):
         limits = httpx.Limits(max_connections=1)
-        with onceflight.httpx.Client(trust_env=False, limits=limits, timeout=PATIENCE) as client:
+        with once_httpx.Client(trust_env=False, limits=limits, timeout=PATIENCE) as client:
             other = self.pool.submit(client.post, self.url + "/other")
             busy = self.accept(0)
             with self.error_waits_for_a_follower():
@@ -191,7 +190,7 @@ class Threads(Case):
 
     def test_user_trace_callback_is_called(self):
         events = []
-        with onceflight.httpx.Client(trust_env=False, timeout=PATIENCE) as client:
+        with once_httpx.Client(trust_env=False, timeout=PATIENCE) as client:
             extensions = {"trace": lambda event, _: events.append(event)}
             future = self.pool.submit(client.post, self.url, extensions=extensions)
             self.accept(len(RESPONSE))
@@ -204,7 +203,7 @@ class Tasks(Case):
         for backend, prefix_len in product(("asyncio", "trio"), PREFIX_LENGTHS):
 
             async def with_a_client():
-                async with onceflight.httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as client:
+                async with once_httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as client:
                     with anyio.fail_after(PATIENCE):
                         async with anyio.create_task_group() as tasks:
                             await main(client, tasks, prefix_len)
@@ -255,7 +254,7 @@ class Tasks(Case):
                 return extend_wait(shared, until)
 
             async def follow():
-                async with onceflight.httpx.AsyncClient(coalesce=client.coalesce, timeout=PATIENCE) as other:
+                async with once_httpx.AsyncClient(coalesce=client.coalesce, timeout=PATIENCE) as other:
                     other._client_id = client._client_id
                     return (await other.post(self.url)).content
 

@@ -7,10 +7,9 @@ import unittest
 from itertools import count
 from unittest import mock
 
-import httpx
 from client_rules import vectors
+from httpx_library import httpx, once_httpx
 
-import onceflight.httpx
 from onceflight._client_options import ForVisitors
 from onceflight.client import Coalesce, Visitors, caller
 
@@ -19,7 +18,7 @@ class Sites(unittest.TestCase):
     def setUp(self):
         numbers = count()
         transport = httpx.MockTransport(lambda request: httpx.Response(201, text=str(next(numbers))))
-        self.shop = onceflight.httpx.Client(transport=transport, coalesce=Coalesce(mutation_ttl=3600))
+        self.shop = once_httpx.Client(transport=transport, coalesce=Coalesce(mutation_ttl=3600))
 
     def add_to_cart(self, *_):
         return self.shop.post("https://shop.example/carts").text

@@ -13,6 +13,8 @@ from collections.abc import AsyncIterator, Iterator
 from datetime import timedelta
 from typing import Any, Callable, TypeVar
 
+import httpx
+import httpx2
 from flask import Flask
 from sqlalchemy.orm import Session
 from starlette.applications import Starlette
@@ -23,6 +25,7 @@ from onceflight import BYPASS, Lead, Record, Response, Sessions, Stats, Table, a
 from onceflight import fastapi as once_fastapi
 from onceflight import flask as once_flask
 from onceflight import httpx as once_httpx
+from onceflight import httpx2 as once_httpx2
 from onceflight import requests as once_requests
 from onceflight import sqlalchemy as once_sqlalchemy
 from onceflight import starlette as once_starlette
@@ -227,6 +230,19 @@ def http_clients() -> None:
     with once_httpx.Client() as client, once_requests.Session() as session:
         assert_type(client.get("http://localhost/").status_code, int)
         assert_type(session.get("http://localhost/").text, str)
+
+
+async def httpx_libraries(request: httpx.Request, request2: httpx2.Request) -> None:
+    assert_type(once_httpx.Client().send(request), httpx.Response)
+    assert_type(await once_httpx2.AsyncClient().send(request2), httpx2.Response)
+    with once_httpx.Transport(transport=httpx.HTTPTransport()) as transport:
+        assert_type(transport, once_httpx.Transport)
+        assert_type(transport.handle_request(request), httpx.Response)
+    async with once_httpx2.AsyncTransport(transport=httpx2.AsyncHTTPTransport()) as transport2:
+        assert_type(transport2, once_httpx2.AsyncTransport)
+        assert_type(await transport2.handle_async_request(request2), httpx2.Response)
+    once_httpx2.Transport(transport=httpx.HTTPTransport())  # type: ignore[arg-type]
+    httpx2.Client(transport=transport)  # type: ignore[arg-type]
 
 
 def http_servers(site: Flask, service: Starlette, database: Session) -> None:

@@ -10,7 +10,8 @@ later callers get ``Unknown``.
 | ``begin`` | ``_table/__init__``, ``outcome`` | ``_native``, ``_request``, ``errors``, ``_common/`` |
 | ``run`` | ``_objects``, ``_records``, ``_table/run``, ``table`` | ``aio``, ``_values/``, ``typed_json`` |
 | ``run`` as a decorator | ``dedupe`` | ``_dedupe/`` |
-| HTTP clients | ``client``, ``_client_call``, ``_client/``, ``httpx`` | ``requests``, ``_client_options`` |
+| HTTP clients | ``client``, ``_client_call``, ``_client/``, ``requests`` | ``_client_options`` |
+| httpx clients | ``_client_httpx``, ``httpx`` | ``httpx2`` |
 | HTTP servers | ``_http/``, ``_http_middleware``, ``wsgi``, ``_wsgi_response`` | ``asgi``, ``_asgi_response`` |
 | ``@once`` | ``_once/``, ``_once/sqlalchemy/``, ``flask`` | ``django/``, ``fastapi``, ``starlette``, ``sqlalchemy`` |
 

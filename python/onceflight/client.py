@@ -1,4 +1,4 @@
-"""The rules and options shared by the HTTP clients of ``onceflight.httpx`` and ``onceflight.requests``.
+"""The rules and options shared by ``onceflight.httpx``, ``onceflight.httpx2`` and ``onceflight.requests``.
 
 **Two equal concurrent POSTs are one operation**, as in a double click. To send both, give each its own
 ``Idempotency-Key``, or send them inside ``with alone():``.
@@ -50,6 +50,8 @@ the body when it is complete. A read with ``stream=True`` is not shared, and the
 it is marked ``public``. All callers read ``text/event-stream`` and NDJSON as they arrive. Such a stream ends when its
 last reader leaves, unless the request has an ``Idempotency-Key``. A stream that has exceeded ``max_response`` bytes
 accepts no new readers, and drops any reader that is more than ``max_response`` bytes behind the fastest reader.
+Unless the request has a key, a stream also accepts no new readers once it has been idle for five seconds, and a caller
+that repeats a POST while it is reading that POST's stream gets a new response.
 """
 
 from __future__ import annotations

@@ -9,11 +9,11 @@ session.post(url, json=payment, headers={"Idempotency-Key": "order-7/payment"})
 
 from __future__ import annotations
 
+import http.client
 import math
 import ssl
 import time
 from functools import partial
-from http.client import HTTPMessage
 from io import BytesIO, IOBase, RawIOBase
 from types import SimpleNamespace
 from typing import Any, Callable, Dict, Generator, Iterator, Optional, Tuple, Union
@@ -104,7 +104,8 @@ class Adapter(HTTPAdapter):
             # replaced below.
             source = requests.Response()
             vars(source).update(vars(response))
-            live = LiveResponse(_head(source), response, _chunks(source), source.close)
+            head = _head(source)
+            live = LiveResponse(head, response, _chunks(source, head.kind in policy.STREAMS), source.close)
             # A base class may have sent a copy of the request, and a mock may omit the request from its response.
             live.has_added_credential = policy.adds_credential(headers, _headers(response.request or request))
             return live
@@ -133,7 +134,7 @@ class Adapter(HTTPAdapter):
             return self.build_response(request, _raw(received, call.method, BytesIO(received.body)))
         if received.response is None:  # This caller reads a stream that another caller has requested.
             return self.build_response(request, _raw(received.head, call.method, _Chunks(received)))
-        response: requests.Response = received.response
+        response: requests.Response = received.take_response()
         if received.can_pass_through:
             return response
         # A wrapper may have read the body already, for example to log it. The loop then only passes the body to the
@@ -186,20 +187,45 @@ class _Response(HTTPResponse):
             yield data
 
 
-def _chunks(response: requests.Response) -> Iterator[bytes]:
+class _BufferedResponse(HTTPResponse):
+    """Yields a body that is in memory. Without a chunk size, urllib3 1.26 would never notice the end of such a body."""
+
+    def stream(self, amt: Optional[int] = CHUNK, decode_content: Optional[bool] = None) -> Generator[bytes, None, None]:
+        if amt is None and (data := self.read(decode_content=decode_content)):
+            yield data
+        yield from super().stream(CHUNK if amt is None else amt, decode_content)
+
+
+def _chunks(response: requests.Response, has_events: bool) -> Iterator[bytes]:
     """Yields the body as it arrives, and raises the same errors as requests' ``iter_content``."""
     request = response.request
     if not _has_raw_body(response):
         yield from filter(None, response.iter_content(CHUNK))
         return
     try:
-        yield from response.raw.stream(CHUNK, decode_content=False)
+        raw = response.raw
+        # Without chunked encoding, `stream` would hold back events until CHUNK bytes have arrived.
+        if has_events and not raw.chunked and isinstance(raw._fp, http.client.HTTPResponse):
+            yield from iter(partial(_read_available, raw), b"")
+        else:
+            yield from raw.stream(CHUNK, decode_content=False)
     except urllib3.exceptions.ProtocolError as error:
         raise requests.exceptions.ChunkedEncodingError(error, request=request) from error
     except urllib3.exceptions.ReadTimeoutError as error:
         raise requests.ConnectionError(error, request=request) from error
     except urllib3.exceptions.SSLError as error:
         raise requests.exceptions.SSLError(error, request=request) from error
+
+
+def _read_available(raw: Any) -> bytes:
+    """Waits for data, and returns what has arrived. The result is empty at the end of the body."""
+    if raw.length_remaining == 0:  # Only `read` releases the connection of an empty body in every version of urllib3.
+        return bytes(raw.read(CHUNK, decode_content=False))
+    if hasattr(raw, "read1"):  # `read1` exists since urllib3 2.2.
+        return bytes(raw.read1(CHUNK, decode_content=False))
+    with raw._error_catcher():
+        available = len(raw._fp.peek())
+    return bytes(raw.read(available or CHUNK, decode_content=False))
 
 
 def _has_raw_body(response: requests.Response) -> bool:
@@ -287,19 +313,18 @@ def _head(response: requests.Response) -> ResponseData:
     # value.
     source: Any = getattr(response.raw, "headers", None) or response.headers
     headers = [(_bytes(name), _bytes(value)) for name, value in getattr(source, "iteritems", source.items)()]
-    if not _has_raw_body(response) and "content-encoding" in response.headers:
-        headers = [pair for pair in headers if pair[0].lower() not in (b"content-encoding", b"content-length")]
-    return ResponseData(response.status_code, response.reason or "", getattr(response.raw, "version", 0) or 11, headers)
+    head = ResponseData(response.status_code, response.reason or "", getattr(response.raw, "version", 0) or 11, headers)
+    return head if _has_raw_body(response) else head.decoded()
 
 
 def _raw(received: ResponseData, method: str, body: IOBase) -> HTTPResponse:
     """Builds the urllib3 response that requests expects, including the ``http.client`` response that holds cookies."""
-    headers, message = HTTPHeaderDict(), HTTPMessage()
+    headers, message = HTTPHeaderDict(), http.client.HTTPMessage()
     for name, value in received.headers:
         headers.add(name.decode("latin-1"), value.decode("latin-1"))
         message[name.decode("latin-1")] = value.decode("latin-1")
     original = SimpleNamespace(msg=message, isclosed=lambda: True, close=lambda: None)
-    return (_Response if isinstance(body, _Chunks) else HTTPResponse)(
+    return (_Response if isinstance(body, _Chunks) else _BufferedResponse)(
         body=body,
         headers=headers,
         status=received.status,

@@ -100,7 +100,7 @@ def of_class(name: str, item: type) -> Iterator[str]:
         if base.__name__ in onceflight.__all__ or base.__module__ in ("builtins", "enum"):
             yield f"{name}: is a {base.__name__}"
     # A third-party base class provides its members whether or not we override them.
-    foreign = [base for base in bases if base.__module__.split(".")[0] in ("httpx", "requests")]
+    foreign = [base for base in bases if base.__module__.split(".")[0] in ("httpx", "httpx2", "requests")]
     if foreign:
         yield f"{name}: is a {foreign[0].__module__.split('.')[0]}.{foreign[0].__name__}"
     for member in dir(item):

@@ -55,9 +55,10 @@ from ..fingerprint import fingerprint
 from ..outcome import Begun, Lead, Response
 from . import policy
 from .detached import send_detached, send_detached_async
-from .fanout import Source, subscribe
+from .fanout import Source
 from .responses import LiveResponse, Received, ResponseData
 from .shared import FAILED, STREAMED, SharedRequest, complete
+from .subscriptions import join, remember, subscribe
 from .visitors import this_visit
 
 if TYPE_CHECKING:
@@ -193,7 +194,7 @@ class SharedAttempt(Attempt):
 
         The caller first joins the key's ``Stream``, in case the response is a stream; see ``fanout``.
         """
-        reader = streams.join((self.coalesce, self.key), self.call.options.max_response)
+        reader = await join((self.coalesce, self.key), self.call)
         try:
             received = await self._follow_or_lead(reader)
         except BaseException:
@@ -202,6 +203,8 @@ class SharedAttempt(Attempt):
         source = reader.stream.producer
         if not isinstance(received, LiveResponse) or source is None or received.head is not source.head:
             reader.close()
+        else:
+            remember(reader)
         return received
 
     async def _follow_or_lead(self, reader: streams.Reader) -> Optional[Received]:
@@ -327,8 +330,10 @@ class SharedAttempt(Attempt):
             live = await self.send(self.identity)
             self._restrict_if_private(live)
             if live.is_fanned_out(call):
-                Source(reader.stream, live, shared, partial(self._cache_stream, live.head)).start()
-                return subscribe(reader, call, live.response)
+                response = live.take_response()  # The source must not keep its own reader alive.
+                cache_body = partial(self._cache_stream, live.head)
+                Source(reader.stream, live, shared, cache_body, self.has_operation_key).start()
+                return subscribe(reader, call, response)
             if call.streams and not self.writes:
                 shared.decline(is_stream=True)
                 return await self.buffer_for_retry(live)

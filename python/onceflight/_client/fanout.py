@@ -4,38 +4,47 @@ Each caller joins a ``Stream`` before it calls ``begin`` on the table, so that i
 it waits. If the response is a stream, the leader starts the ``Stream`` and settles its lead with the status
 ``STREAMED``. A thread or task then reads the connection, and each reader has its own read timeout. With an
 ``Idempotency-Key``, the response is read to its end even without readers.
+
+This module reads the connection. ``subscriptions`` has the callers' side, and the rules for abandoned streams.
 """
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
 from contextvars import copy_context
 from math import inf
 from threading import RLock, Thread
-from typing import Any, AsyncIterator, Callable, Iterator, List, Optional
+from time import monotonic
+from typing import Callable, List
 
-from .._client_call import Call
-from .._common.loops import call_soon, run_blocking, spawn
-from .._common.streams import END, TIMED_OUT, Reader, Stream
-from .._table.waits import wait_for_item
+from .._common.loops import call_soon, spawn
+from .._common.streams import Reader, Stream
 from ..errors import OnceflightError
 from .detached import set_sending
-from .responses import AsyncLiveResponse, LiveResponse
+from .responses import LiveResponse
 from .shared import SharedRequest
 
 CacheBody = Callable[[List[bytes]], None]
+
+MAX_IDLE = 5.0  # Seconds for which an idle stream accepts new readers.
 
 
 class Source:
     """Reads a response into a stream, and passes the complete body to ``cache_body``."""
 
-    def __init__(self, stream: Stream, live: LiveResponse, shared: SharedRequest, cache_body: CacheBody) -> None:
+    def __init__(
+        self, stream: Stream, live: LiveResponse, shared: SharedRequest, cache_body: CacheBody, has_operation_key: bool
+    ) -> None:
         self.head = live.head
+        self.is_keyed = has_operation_key or shared.call.has_idempotency_key()
+        """Whether a key declares that an identical request is the same operation, however late it is."""
         self._stream, self._live, self._shared, self._cache_body = stream, live, shared, cache_body
         self._body: List[bytes] = []
         # This lock guards reading. It is reentrant because the garbage collector may close a response anywhere.
         self._lock = RLock()
         self._has_ended = False
+        self._max_idle = inf if self.is_keyed else MAX_IDLE
         self._spawn_token = [True]  # The caller that pops this token starts the thread.
 
     def start(self) -> None:
@@ -48,6 +57,7 @@ class Source:
         if call.is_async:
             self._spawn_token.clear()
         self._stream.count_wait = self._shared.count_wait
+        self._stream.expires_at = monotonic() + self._max_idle
         self._stream.start(self, finishes=call.has_idempotency_key())
         self._shared.settle_as_stream(self._stream)
         if call.is_async:
@@ -57,6 +67,8 @@ class Source:
 
     def spawn(self) -> None:
         """Starts the thread that reads for all callers."""
+        if sys.is_finalizing():  # Before Python 3.12, starting a thread would then block forever.
+            return
         with suppress(IndexError):
             self._spawn_token.pop()
             try:
@@ -91,6 +103,7 @@ class Source:
             try:
                 try:
                     if self._stream.is_wanted:
+                        self._stream.expires_at = inf
                         self._add(next(self._live.chunks))
                         should_continue = True
                         return
@@ -117,6 +130,7 @@ class Source:
             try:
                 with scope:
                     while await self._stream.wait_for_demand_async():
+                        self._stream.expires_at = inf
                         self._add(await self._live.chunks.__anext__())
             finally:
                 with CancelScope(shield=True):
@@ -131,6 +145,7 @@ class Source:
             raise
 
     def _add(self, chunk: bytes) -> None:
+        self._stream.expires_at = monotonic() + self._max_idle
         if chunk:
             self._shared.note_progress()
             self._stream.add(chunk, len(chunk))
@@ -149,55 +164,3 @@ class Source:
                     self._cache_body(self._body)
         finally:
             self._stream.end()
-
-
-def subscribe(reader: Reader, call: Call, response: Any) -> LiveResponse:
-    """Returns one caller's view of the stream. Only the sender has the HTTP library's ``response``."""
-    source: Source = reader.stream.producer
-    head = source.head
-    if response is None:
-        source.spawn()
-    limits = [seconds for seconds in (call.read_timeout, call.options.within) if seconds is not None]
-    timeout: Optional[float] = min(limits, default=None)
-
-    def failure(error: Optional[Exception]) -> Exception:
-        source.leave(reader)
-        if error is None:
-            error = call.error_of("ReadTimeout", "no data arrived on the stream within the read timeout")
-        elif response is None or isinstance(error, OnceflightError):
-            error = call.error_of(type(error).__name__, f"the shared stream failed: {error}")
-        call.explain(error, head.status)
-        return error
-
-    async def next_chunk() -> Any:
-        try:
-            if not call.is_async:
-                source.read_for(reader)
-            if response is None:
-                chunk = await wait_for_item(reader, inf if timeout is None else timeout, call.is_async)
-            else:
-                chunk = await reader.next_async(timeout) if call.is_async else reader.next(timeout)
-        except Exception as error:
-            raise failure(error)  # noqa: B904 - it may be the same error
-        if chunk is TIMED_OUT:
-            raise failure(None)
-        return chunk
-
-    def chunks() -> Iterator[bytes]:
-        while (chunk := run_blocking(next_chunk())) is not END:
-            yield chunk
-
-    async def chunks_async() -> AsyncIterator[bytes]:
-        while (chunk := await next_chunk()) is not END:
-            yield chunk
-
-    async def close_async() -> None:
-        source.leave(reader)
-
-    if call.is_async:
-        live: LiveResponse = AsyncLiveResponse(head, response, chunks_async(), close_async)
-    else:
-        live = LiveResponse(head, response, chunks(), lambda: source.leave(reader))
-    # This clears `can_pass_through`, so the adapter gives the caller these chunks instead of the connection.
-    live.end()
-    return live

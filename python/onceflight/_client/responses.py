@@ -47,6 +47,13 @@ class ResponseData(NamedTuple):
         pairs = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
         return cls(status, reason, version, pairs, bytes(data[start:]), generation, reader)
 
+    def decoded(self) -> ResponseData:
+        """Returns the head that describes the body after decompression."""
+        if not self.header(b"content-encoding"):
+            return self
+        outdated = (b"content-encoding", b"content-length")
+        return self._replace(headers=[(name, value) for name, value in self.headers if name.lower() not in outdated])
+
     def cache_ttl(self, call: Call) -> float:
         mutation_ttl = call.options.mutation_ttl if call.writes() else 0
         return policy.cache_ttl(self.status, self.header(b"cache-control"), call.options.ttl, mutation_ttl)
@@ -96,6 +103,8 @@ class LiveResponse:
         self.chunks = chunks
         """An iterator of the body."""
         self.close = close
+        self.on_iterator_exit: Callable[[], object] = lambda: None
+        """Is called when the caller's iterator ends early, for example after a ``break`` or a cancellation."""
         self.has_added_credential = False
         """Whether an inner transport added a credential, which the request's identity therefore does not cover."""
         self.read: List[bytes] = []
@@ -104,6 +113,12 @@ class LiveResponse:
         """Receives the chunks for the followers. It becomes None when ``ReadAhead`` starts to forward the chunks."""
         self._lock = RLock()  # The lock is reentrant because the garbage collector may close the response anywhere.
         self._read_by = ReadBy.NOBODY
+
+    def take_response(self) -> Any:
+        """Removes and returns the library's response, so that it is freed as soon as its caller drops it."""
+        response = self.response
+        self.response = None
+        return response
 
     def _set_reader(self, reader: ReadBy) -> None:
         """Sets who reads the body, unless that is already decided."""
@@ -212,9 +227,11 @@ class LiveResponse:
                 yield self.forward(chunk)
         except GeneratorExit:
             self.leave()
+            self.on_iterator_exit()
             raise
         except BaseException as error:
             self.end(error)
+            self.on_iterator_exit()
             raise
         self.end(is_whole=True)
 
@@ -246,6 +263,7 @@ class AsyncLiveResponse(LiveResponse):
                 yield self.forward(chunk)
         except BaseException as error:
             self.end(error)
+            self.on_iterator_exit()
             raise
         self.end(is_whole=True)
 
