@@ -55,6 +55,9 @@ EARLIER_PAGES = {
     ROOT / "docs/guides/unknown-outcomes.md": ROOT / "docs/guides/at-most-once.md",
 }
 
+# ffi-tests/clients/run.py runs these files of the manual, because each needs its own packages and a mock API.
+CLIENT_FILES = {"openai_client.py", "anthropic_client.py", "stripe_client.py", "aiohttp_client.py", "reqwest_client.rs"}
+
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 FILE_NAME = re.compile(r"(?:#|//|/\*) (\w[\w/-]*\.\w+)(?: \*/)?\n")
 COMMAND = re.compile(r"^(\w*)\$ ((?:.*\\\n)*.*)\n", re.MULTILINE)
@@ -97,7 +100,7 @@ def steps_of(page: Path) -> Iterator[File | Command]:
         if language == "console":
             parts = COMMAND.split(text)[1:]
             yield from map(Command, parts[0::3], parts[1::3], parts[2::3])
-        elif name := FILE_NAME.match(text):
+        elif (name := FILE_NAME.match(text)) and name[1] not in CLIENT_FILES:
             yield File(name[1], text[name.end() :])
 
 
