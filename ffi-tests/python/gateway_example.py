@@ -6,6 +6,7 @@ import socket
 import sys
 import threading
 import unittest
+from contextvars import Context
 from pathlib import Path
 from unittest import mock
 
@@ -44,7 +45,7 @@ class Gateway(unittest.TestCase):
         def ask(text):
             return client.chat.completions.create(model="m", messages=[{"role": "user", "content": text}], stream=True)
 
-        ada = ask("tea or coffee")
+        ada = Context().run(ask, "tea or coffee")  # Ada and Bob are different callers.
         first = next(ada)
         bob = ask("tea or coffee")
         self.assertEqual(next(bob), first)  # The model hasn't produced its second word yet.
