@@ -10,6 +10,15 @@ missing record proves nothing. A rejected form therefore leaves a `Rejection` as
 
 A poll never claims a record, because that would erase the summary. In all other cases, a poll without a stored response
 warns that the customer may have been charged.
+
+The stored summary of a lock is ``LOCK_SUMMARY``. That of a key is a JSON object, which releases up to 0.1.6 neither
+write nor read:
+
+| member | value |
+|-|-|
+| ``status`` | a 4xx, or 503 if the view failed without any effect |
+| ``ownership`` | the headers of ``responses.ownership``, as a list of pairs of a name and a value |
+| ``lock`` | the ID of the lock's record in hex, or null |
 """
 
 from __future__ import annotations
