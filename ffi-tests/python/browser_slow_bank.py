@@ -3,10 +3,14 @@
 from support import until
 
 WAITING = "still working on it"
-COUNT_TIMERS = """
-    window.timers = 0;
+# `submitsByTimer` resolves once the page's timer has fired, and says whether it has submitted a form.
+OBSERVE_TIMER = """
+    let hasSubmitted = false;
+    addEventListener("formdata", () => (hasSubmitted = true), true);
     const start = window.setTimeout;
-    window.setTimeout = (...parameters) => (window.timers++, start(...parameters));
+    window.submitsByTimer = new Promise((resolve) => {
+        window.setTimeout = (callback, delay) => start(() => (callback(), resolve(hasSubmitted)), delay);
+    });
 """
 
 
@@ -16,7 +20,7 @@ class SlowBank:
     def double_click(self, card):
         """Submits the form twice. The bank responds after the waiting page has polled once."""
         self.browser.call("Page.enable")
-        self.browser.call("Page.addScriptToEvaluateOnNewDocument", source=COUNT_TIMERS)
+        self.browser.call("Page.addScriptToEvaluateOnNewDocument", source=OBSERVE_TIMER)
         self.gate.unlink()
         self.addCleanup(self.gate.touch)
         self.open_form()
@@ -31,7 +35,7 @@ class SlowBank:
 
     def go_back_to_the_form(self):
         while WAITING in self.browser.back():
-            self.assertEqual(self.browser.run("window.timers"), 0, "the waiting page would poll again")
+            self.assertIs(self.browser.run("submitsByTimer"), False, "the waiting page has polled again")
 
     def assert_one_charge(self):
         self.assertEqual(len(self.charges.read_text().splitlines()), 1)

@@ -21,7 +21,11 @@ RESPONSES = {
     "declined": ("The view's own page", 402, {}),
     "key-in-use": ("Please reload", 409, {}),
     "not-stored": ("Your receipt", 200, {"Onceflight-Keep": "no"}),
+    "unknown": ("Please contact us", 402, {"Onceflight-Keep": "unknown"}),
+    "forwarded": ("", 307, {"Location": "/receipt"}),
+    "error-message": ("", 302, {"Location": "/form"}),
 }
+TRANSLATIONS = {"in-progress": "Bitte warten", "no-response": "Ergebnis unbekannt"}
 
 urlpatterns = []
 
@@ -33,6 +37,7 @@ def policies(form):
         "repeatable": {"repeatable": True},
         "only-database": {"only_database": True},
         "lock": {"lock": "order {order}", "repeatable": True},
+        "blocking-lock": {"lock": "order {order}"},
         "field-lock": {"lock": lambda **names: form(names)["order"], "repeatable": True},
         "key": {"key": "order {order}", "repeatable": True},
         "field-key": {"key": lambda **names: form(names)["order"]},
@@ -40,7 +45,15 @@ def policies(form):
     }
 
 
-def charge(order, card):
+def translated_page(problem):
+    return TRANSLATIONS[problem.name] + problem.payment + problem.title + problem.form
+
+
+def charge(path, card, provider_key):
+    _, view, order = path.split("/")
+    if view == "lock":
+        with open(FOLDER / f"{order}.keys", "a") as keys:
+            print(provider_key(), file=keys)
     with open(FOLDER / f"{order}.calls", "a") as calls:
         print(card, file=calls)
     while not (FOLDER / f"{order}.responds").exists():
@@ -49,26 +62,33 @@ def charge(order, card):
         raise TimeoutError
     if card == "unreachable":
         raise NothingHappened
+    if card == "crashes":
+        os._exit(1)
+    if card == "needs-login":
+        return "", 302, {"Location": f"/login?next={path}"}
     return RESPONSES[card]
 
 
 def flask_site():
-    from flask import Flask, request
+    from flask import Flask, flash, request
     from flask_sqlalchemy import SQLAlchemy
 
-    from onceflight.flask import Idempotency, once
+    from onceflight.flask import Idempotency, once, provider_key
 
     app = Flask(__name__)
     app.config["SQLALCHEMY_DATABASE_URI"] = DATABASE
+    app.secret_key = "of a test"
     SQLAlchemy(app)
-    Idempotency(app, wait=0, keep_for=KEEP_FOR)
+    Idempotency(app, wait=0, keep_for=KEEP_FOR, page=translated_page if "SHOP_TRANSLATES" in os.environ else None)
 
     @app.before_request
     def check_access():
         return ("", 302, {"Location": "/login"}) if "Revoked" in request.headers else None
 
     def pay(order):
-        return charge(order, request.form["card"])
+        if request.form["card"] == "error-message":
+            flash("Declined", "error")
+        return charge(request.path, request.form["card"], provider_key)
 
     for name, options in policies(lambda names: request.form).items():
         app.add_url_rule(f"/{name}/<order>", name, once(**options, name=name)(pay), methods=["POST"])
@@ -77,6 +97,7 @@ def flask_site():
 
 def django_site():
     from django.conf import settings
+    from django.contrib import messages
     from django.core.management import call_command
     from django.core.wsgi import get_wsgi_application
     from django.http import HttpResponse, HttpResponseRedirect
@@ -87,13 +108,14 @@ def django_site():
         SECRET_KEY="of a test",
         ROOT_URLCONF=__name__,
         INSTALLED_APPS=["onceflight.django"],
-        MIDDLEWARE=["onceflight.django.IdempotencyMiddleware"],
+        MIDDLEWARE=["django.contrib.messages.middleware.MessageMiddleware", "onceflight.django.IdempotencyMiddleware"],
+        MESSAGE_STORAGE="django.contrib.messages.storage.cookie.CookieStorage",
         DATABASES={"default": django_database()},
         ONCEFLIGHT={"WAIT": 0, "KEEP_FOR": KEEP_FOR},
     )
     application = get_wsgi_application()
     call_command("migrate", verbosity=0)
-    from onceflight.django import once
+    from onceflight.django import once, provider_key
 
     def check_access(view):
         @wraps(view)
@@ -103,7 +125,9 @@ def django_site():
         return checked
 
     def pay(request, order):
-        text, status, headers = charge(order, request.POST["card"])
+        if request.POST["card"] == "error-message":
+            messages.error(request, "Declined")
+        text, status, headers = charge(request.path, request.POST["card"], lambda: provider_key(request))
         return HttpResponse(text, status=status, headers=headers)
 
     for name, options in policies(lambda names: names["request"].POST).items():

@@ -22,6 +22,8 @@ import databases
 import wsgi_servers
 from sqlalchemy import NullPool, create_engine, make_url
 
+from onceflight.sqlalchemy import decide, unknown_outcomes
+
 from support import LIBRARY, PATIENCE, ROOT, until
 
 HERE = Path(__file__).resolve().parent
@@ -100,8 +102,9 @@ class WaitingPage:
         cls.addClassCleanup(shutil.rmtree, cls.folder)
         cls.url = cls.database()
         cls.server = cls.serve()
-        package = subprocess.check_output(["git", "archive", RELEASE, "python"], cwd=ROOT)
-        subprocess.run(["tar", "-x"], input=package, cwd=cls.folder, check=True)
+        archive = subprocess.run(["git", "archive", RELEASE, "python"], cwd=ROOT, stdout=subprocess.PIPE, check=False)
+        assert archive.returncode == 0, f"commit {RELEASE} is missing; in a shallow clone, run git fetch --unshallow"
+        subprocess.run(["tar", "-x"], input=archive.stdout, cwd=cls.folder, check=True)
         library = os.environ.get("ONCEFLIGHT_TEST_RELEASED_LIBRARY", LIBRARY)
         cls.released = cls.serve(PYTHONPATH=f"{cls.folder / 'python'}:{HERE}", ONCEFLIGHT_LIBRARY=library)
 
@@ -169,6 +172,51 @@ class WaitingPage:
                     self.assert_page(self.double_click(view, card).poll(), MAY_BE_CHARGED)
         self.assert_page(self.double_click("plain", "not-stored").poll(), MAY_BE_CHARGED)
         self.assert_page(self.double_click("plain", "times-out").poll(), (409, MAY_BE_CHARGED[1]))
+
+    def test_a_released_key_is_not_always_a_rejection(self):
+        for card in "forwarded", "needs-login", "unknown":
+            with self.subTest(card):
+                self.assert_page(self.double_click("lock", card).poll(), MAY_BE_CHARGED)
+
+    def test_an_error_message_is_a_rejection(self):
+        self.assert_page(self.double_click("repeatable", "error-message").poll(), (422, NOT_ACCEPTED[1]))
+
+    def test_only_a_decline_changes_the_provider_key_on_either_worker(self):
+        customer = self.double_click("lock", "declined")
+        for card, server in ("times-out", self.released), ("declined", self.server), ("good", self.released):
+            customer.poll()
+            customer.click(card, server)
+        keys = customer.calls.with_suffix(".keys").read_text().split()
+        self.assertEqual([keys.index(key) for key in keys], [0, 1, 1, 3])
+
+    def test_an_operator_does_not_restore_a_decline(self):
+        engine = create_engine(self.url, poolclass=NullPool)
+        for server, happened in (self.server, False), (self.released, True):
+            customer = self.double_click("blocking-lock", "declined")
+            lock = f"order {customer.form['order']}"
+            with engine.begin() as connection:
+                self.assertNotIn(lock, [outcome.key for outcome in unknown_outcomes(connection)])
+                self.assertFalse(decide(connection, lock, happened=happened))
+            self.assert_page(customer.poll(), NOT_ACCEPTED)
+            customer.form["idempotency_key"] = str(uuid.uuid4())
+            customer.click("times-out", server)
+            self.assert_page(customer.poll(), MAY_BE_CHARGED)
+            with engine.begin() as connection:
+                self.assertTrue(decide(connection, lock, happened=happened))
+            self.assert_page(customer.poll(), MAY_BE_CHARGED)
+
+    def test_a_decline_is_not_reported_after_a_crash(self):
+        for server in self.server, self.released:
+            customer = self.double_click("key", "declined")
+            self.assertRaises(ConnectionError, customer.click, "crashes", server)
+            until(lambda poll=customer.poll: WAITING[1] not in poll().text, "the end of the lease")
+            self.assert_page(customer.poll(), MAY_BE_CHARGED)
+            self.assert_page(customer.click("good", server), RECEIPT)
+
+    def test_the_script_of_the_released_page_is_unchanged(self):
+        """A Content Security Policy may allow that script by its hash."""
+        script = '<script>setTimeout(() => document.getElementById("wait").submit(), 2000)</script>'
+        self.assertIn(script, self.double_click("plain", "good").waiting_page.text)
 
     def test_a_failure_without_an_effect_is_reported(self):
         self.assert_page(self.double_click("plain", "unreachable").poll(), NOT_CHARGED)
@@ -255,6 +303,10 @@ class WaitingPage:
 
 class Flask(WaitingPage, unittest.TestCase):
     site = "flask_site"
+
+    def test_a_page_function_need_not_know_of_declines(self):
+        page = self.double_click("lock", "declined").poll(self.serve(SHOP_TRANSLATES="yes"))
+        self.assert_page(page, (500, "Ergebnis unbekannt"))
 
 
 class Django(WaitingPage, unittest.TestCase):

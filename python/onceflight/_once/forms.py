@@ -74,11 +74,13 @@ def polling_form(csrf_field: str, key: str, digest: str, lead: str) -> str:
     """Returns a form that polls for the first request's response, after two seconds or on a click.
 
     After "Back", the form waits for the click. Otherwise the customer could never return to the original form.
+    That takes a separate script, because a Content Security Policy may allow the timer's script by its hash.
     """
     inputs = _inputs([(POLL_FIELD, digest), (LEAD_FIELD, lead), *([(KEY_FIELD, key)] if key else [])])
     return f"""<form method="post" id="wait">{csrf_field}{inputs}<button>Show me the answer</button></form>
-<script>if (performance.getEntriesByType("navigation")[0]?.type != "back_forward")
-setTimeout(() => document.getElementById("wait").submit(), 2000)</script>"""
+<script>setTimeout(() => document.getElementById("wait").submit(), 2000)</script>
+<script>if (performance.getEntriesByType("navigation")[0]?.type == "back_forward")
+document.getElementById("wait").submit = () => {{}}</script>"""
 
 
 def resubmit_form(csrf_field: str, body: bytes) -> str:

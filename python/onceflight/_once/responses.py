@@ -7,7 +7,7 @@ from typing import List, Optional, Union
 from .._http.rules import CARRIED_OUT, NO_RESPONSE, NOT_ACCEPTED, NOT_EXECUTED, Answer, Headers
 from ..errors import NotKept
 from .forms import FORM, media_type, polling_form, resubmit_form
-from .naming import NamedRequest
+from .naming import NamedRequest, log
 from .polls import Rejection
 from .records import IN_PROGRESS, UNKNOWN, StoredResponse
 from .references import reference
@@ -104,7 +104,14 @@ def _report_rejection(poll: NamedRequest, stored: Rejection) -> Answer:
     is_foreign = _has_other_owner(poll, stored.ownership) or _has_other_session(poll, stored.ownership)
     if is_foreign or not poll.caller.may_read:
         return rejection(poll, NO_RESPONSE)
-    return rejection(poll, NOT_EXECUTED if stored.status == NOT_EXECUTED else NOT_ACCEPTED + stored.status)
+    if stored.status == NOT_EXECUTED:
+        return rejection(poll, NOT_EXECUTED)
+    try:
+        return rejection(poll, NOT_ACCEPTED + stored.status)
+    except Exception as error:
+        # The application's function may look up its texts by name, and know only the problems of an earlier release.
+        log.warning("page= or document= failed for the problem not-accepted, so no-response is sent: %r", error)
+        return rejection(poll, NO_RESPONSE)
 
 
 def _has_other_owner(request: NamedRequest, stored: Headers) -> bool:

@@ -404,7 +404,9 @@ class Work:
             return None
         reports_no_effect = isinstance(self.error, NothingHappened)
         has_failed = (self.error is not None or verdict.undoes) and not reports_no_effect
-        if 400 <= response.code < 500:
+        # A repeatable view also releases its key if it declares its outcome unknown, whatever its status.
+        is_in_doubt = verdict.undoes and not reports_no_effect
+        if 400 <= response.code < 500 and not is_in_doubt:
             calls_provider = self.policy.repeatable or self.attempts is not None and self.attempts.is_key_used
             status = response.code
             is_certain = not (calls_provider and status in RETRYABLE_STATUSES)
@@ -413,10 +415,9 @@ class Work:
             status = NOT_EXECUTED
             is_certain = not self.policy.repeatable and (reports_no_effect or self.policy.only_database)
         else:
-            # A view may also use the header to keep a success from being stored.
-            has_keep_header = any(name.lower() == KEEP_HEADER for name, _ in response.headers)
+            # A 307, a redirect to the login and `Onceflight-Keep: no` release the key too, but may follow a charge.
             status = INVALID_FORM
-            is_certain = reports_no_effect or self.shows_errors or not has_keep_header
+            is_certain = reports_no_effect or self.shows_errors or self.has_error_message and self.request.lock is None
         return Rejection(status, responses.ownership(self.request, response)) if is_certain else None
 
     def _end_transaction(self, *, rolls_back: bool, is_streaming: bool = False) -> None:
