@@ -19,8 +19,6 @@ if [[ ! -x $tools/native/bin/mdbook ]]; then
 fi
 
 # pdoc imports the modules that it documents, so it needs the libraries that the adapters import.
-if [[ ! -x $tools/python/bin/pdoc ]]; then
-    python3 -m venv "$tools/python"
-    "$tools/python/bin/python" -m pip install -q --disable-pip-version-check "pdoc==$pdoc" typing_extensions \
-        httpx httpx2 requests django flask fastapi 'sqlalchemy[asyncio]'
-fi
+[[ -x $tools/python/bin/python ]] || python3 -m venv "$tools/python"
+"$tools/python/bin/python" -m pip install -q --disable-pip-version-check "pdoc==$pdoc" typing_extensions \
+    httpx httpx2 requests django flask fastapi 'sqlalchemy[asyncio]'
