@@ -6,7 +6,6 @@ with Table(completed_ttl=0.5) as table:
     page = table.run("GET /", lambda: fetch("/"))
 """
 
-from ._native import VERSION as _VERSION
 from ._native import Key
 from ._native import lib as _lib
 from ._operators import Record
@@ -49,7 +48,7 @@ from .sessions import SessionResponse, Sessions, SessionStats
 from .statements import sql
 from .table import Stats, Table
 
-__version__ = _VERSION
+__version__ = "0.1.6"
 library_version: str = _lib.version_string().decode()
 
 __all__ = [

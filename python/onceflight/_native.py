@@ -44,7 +44,7 @@ DEFAULT = 2**64 - 2
 
 SPARES = 256  # the most that a table keeps
 
-VERSION = "0.1.6"
+VERSION = (0, 1)  # the header's MAJOR, MINOR that these prototypes follow
 
 
 def _bytes(name: str) -> List[Tuple[str, Any]]:
@@ -407,20 +407,7 @@ class Functions:
         raise AttributeError(name)
 
 
-def _check_version(path: str) -> None:
-    """Rejects a library of another series, or an older one, which may lack functions and SQL operations."""
-    number = ctypes.CDLL(path).onceflight_version_number()
-    found = (number // 1_000_000, number // 1_000 % 1_000, number % 1_000)
-    needed = tuple(int(part) for part in VERSION.split("."))
-    if found[:2] != needed[:2] or found < needed:
-        raise ImportError(
-            f"{path} is onceflight {'.'.join(map(str, found))}; this package needs {VERSION} or a later "
-            f"{needed[0]}.{needed[1]} release: install that library, or set ONCEFLIGHT_LIBRARY to its path"
-        )
-
-
 _path = _find()
-_check_version(_path)
 lib = Functions(ctypes.CDLL, _path)
 quick = Functions(ctypes.PyDLL, _path)
 
@@ -439,6 +426,12 @@ LONGEST = 2**31 - 1
 raw_begin = raw("begin_event")
 raw_complete = raw("complete_counted")
 raw_complete_event = raw("complete_event")
+
+version_number: int = lib.version_number()
+if (version_number // 1_000_000, version_number // 1_000 % 1_000) != VERSION:
+    raise ImportError(
+        f"{_path} is onceflight {lib.version_string().decode()}; this package needs {VERSION[0]}.{VERSION[1]}"
+    )
 
 
 def failure(code: int) -> OnceflightError:
