@@ -1,10 +1,13 @@
 """Tests streams that a caller leaves before their end, without closing the response."""
 
 import gc
+import math
+import queue
 import threading
 import time
 import unittest
-from contextlib import nullcontext
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext
 from contextvars import Context
 from unittest import mock
 
@@ -13,23 +16,25 @@ from client_cases import PATIENCE
 from client_streams import EVENTS, LONG, StreamCase, until
 from httpx_library import httpx, once_httpx
 
-from onceflight._common import streams
+from onceflight._client import fanout, subscriptions
 from onceflight.client import Coalesce, wish
 
 KEY = {"Idempotency-Key": "order-7"}
 
 
-def after_idle_timeout():
-    return mock.patch.object(streams, "monotonic", lambda: time.monotonic() + 2 * LONG)
+@contextmanager
+def after_idle_timeout(times=2):
+    def clock():
+        return time.monotonic() + times * LONG
+
+    with mock.patch.object(fanout, "monotonic", clock), mock.patch.object(subscriptions, "monotonic", clock):
+        yield
 
 
 class Abandoned(StreamCase, unittest.TestCase):
     def setUp(self):
         super().setUp()
-        # Neither a slow machine nor a garbage collection may end a stream unless the test asks for it.
-        patch = mock.patch("onceflight._client.fanout.MAX_IDLE", LONG)
-        patch.start()
-        self.addCleanup(patch.stop)
+        # A garbage collection must not end a stream unless the test asks for it.
         gc.disable()
         self.addCleanup(gc.enable)
 
@@ -70,6 +75,70 @@ class Abandoned(StreamCase, unittest.TestCase):
             chunks.put(b"rest")
             chunks.put(b"")
             self.assertEqual(list(body), [b"rest"])
+
+    def test_stream_with_a_slow_reader_is_not_idle(self):
+        for open_stream in self.openers():
+            chunks = self.answer(b"1", b"2")
+            (_, fast), (_, slow) = open_stream("POST"), open_stream("POST")
+            self.assertEqual([next(fast), next(slow)], [b"1", b"1"])
+            chunks.put(b"more")
+            next(fast)
+            with after_idle_timeout():
+                next(slow)
+                self.assertEqual(Context().run(self.ask, open_stream), b"1")
+
+    def test_reading_a_part_of_a_chunk_is_not_a_pause(self):
+        _, by_requests = self.openers()
+        self.answer(b"one", b"two")
+        raw = by_requests("POST")[0].raw
+        self.assertEqual(raw.read(1), b"o")
+        with after_idle_timeout():
+            self.assertEqual(raw.read(1), b"n")
+            self.assertEqual(Context().run(self.ask, by_requests), b"one")
+
+    def test_replays_do_not_keep_a_stream_open_forever(self):
+        for open_stream in self.openers():
+            self.answer(b"1", b"2")
+            answers = []
+            for times in 0, 0.6, 1.2, 1.8:
+                with after_idle_timeout(times):
+                    answers.append(Context().run(self.ask, open_stream))
+            self.assertEqual(answers, [b"1", b"1", b"1", b"2"])
+
+    def test_caller_joins_a_stream_that_it_opened_for_another_thread(self):
+        for open_stream in self.openers():
+            chunks = self.answer(b"1", b"2")
+            _, body = open_stream("POST")
+            stream = subscriptions._own_readers()[-1].stream
+            ThreadPoolExecutor(1).submit(list, body)
+            until(lambda stream=stream: stream.buffer.count and stream.producer.advanced_at == math.inf)
+            self.assertEqual(self.ask(open_stream), b"1")
+            chunks.put(b"")
+
+    def test_only_the_garbage_collector_closes_on_another_thread(self):
+        """The collector may run while its thread holds the lock of the connection pool, which closing needs."""
+        closers = queue.SimpleQueue()
+
+        class Events(httpx.SyncByteStream):
+            def __iter__(self):
+                yield b"1"
+
+            def close(self):
+                closers.put(threading.current_thread())
+
+        api = httpx.MockTransport(lambda _: httpx.Response(200, headers={"content-type": EVENTS}, stream=Events()))
+        client = once_httpx.Client(transport=api)
+        for is_read in False, True:
+            cycle = [client.send(client.build_request("POST", self.server.url), stream=True).iter_raw()]
+            cycle.append(cycle)
+            if is_read:
+                next(cycle[0])
+            del cycle
+            gc.collect()
+            self.assertIsNot(closers.get(timeout=PATIENCE), threading.current_thread())
+        with client.stream("POST", self.server.url) as response:
+            next(response.iter_raw())
+        self.assertIs(closers.get_nowait(), threading.current_thread())
 
     def test_stream_that_waits_for_its_server_is_not_idle(self):
         is_waiting = threading.Event()

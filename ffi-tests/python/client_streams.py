@@ -34,6 +34,13 @@ def until(condition):
 
 
 class StreamCase(Case):
+    def setUp(self):
+        super().setUp()
+        # A slow machine must not make a stream idle.
+        patch = mock.patch("onceflight._client.fanout.MAX_IDLE", LONG)
+        patch.start()
+        self.addCleanup(patch.stop)
+
     def openers(self, **options):
         """Yields a function for each client that sends a request and returns the response and an iterator over its
         body."""

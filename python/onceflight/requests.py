@@ -166,6 +166,7 @@ class _Chunks(RawIOBase):
 
     def read1(self, size: int = -1) -> bytes:
         """Returns the data that has arrived, without waiting for more."""
+        self._live.on_read()
         part = self._unread or next(self._chunks, b"")
         part, self._unread = (part[:size], part[size:]) if size >= 0 else (part, b"")
         return part

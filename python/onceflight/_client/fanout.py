@@ -39,12 +39,14 @@ class Source:
         self.head = live.head
         self.is_keyed = has_operation_key or shared.call.has_idempotency_key()
         """Whether a key declares that an identical request is the same operation, however late it is."""
+        self.advanced_at = monotonic()
+        """The time at which the head or the last chunk arrived. It is infinite during a wait for the server."""
+        self._read_at = self.advanced_at
         self._stream, self._live, self._shared, self._cache_body = stream, live, shared, cache_body
         self._body: List[bytes] = []
         # This lock guards reading. It is reentrant because the garbage collector may close a response anywhere.
         self._lock = RLock()
         self._has_ended = False
-        self._max_idle = inf if self.is_keyed else MAX_IDLE
         self._spawn_token = [True]  # The caller that pops this token starts the thread.
 
     def start(self) -> None:
@@ -57,7 +59,6 @@ class Source:
         if call.is_async:
             self._spawn_token.clear()
         self._stream.count_wait = self._shared.count_wait
-        self._stream.expires_at = monotonic() + self._max_idle
         self._stream.start(self, finishes=call.has_idempotency_key())
         self._shared.settle_as_stream(self._stream)
         if call.is_async:
@@ -76,14 +77,28 @@ class Source:
             except RuntimeError:  # No thread can be started, so the readers keep taking turns.
                 self._spawn_token.append(True)
 
+    @property
+    def is_idle(self) -> bool:
+        return monotonic() >= max(self.advanced_at, self._read_at) + MAX_IDLE
+
+    def note_read(self, joined_at: float) -> None:
+        """Records that a reader is active, unless it joined long after the last chunk. Otherwise a series of replays
+        could keep an abandoned stream open forever.
+        """
+        if joined_at < self.advanced_at + MAX_IDLE:
+            self._read_at = monotonic()
+
     def read_for(self, reader: Reader) -> None:
         while self._spawn_token and reader.would_wait:
             self._read_chunk()
 
-    def leave(self, reader: Reader) -> None:
+    def leave(self, reader: Reader, is_collected: bool) -> None:
+        """Removes a reader. The garbage collector must leave the connection to another thread, because it may have
+        interrupted code that holds the lock of the connection pool.
+        """
         reader.close()
         if self._spawn_token and not self._has_ended:
-            if self._stream.is_wanted:
+            if self._stream.is_wanted or is_collected:
                 self.spawn()
             else:
                 self._read_chunk()
@@ -103,7 +118,7 @@ class Source:
             try:
                 try:
                     if self._stream.is_wanted:
-                        self._stream.expires_at = inf
+                        self.advanced_at = inf
                         self._add(next(self._live.chunks))
                         should_continue = True
                         return
@@ -130,7 +145,7 @@ class Source:
             try:
                 with scope:
                     while await self._stream.wait_for_demand_async():
-                        self._stream.expires_at = inf
+                        self.advanced_at = inf
                         self._add(await self._live.chunks.__anext__())
             finally:
                 with CancelScope(shield=True):
@@ -145,7 +160,7 @@ class Source:
             raise
 
     def _add(self, chunk: bytes) -> None:
-        self._stream.expires_at = monotonic() + self._max_idle
+        self.advanced_at = monotonic()
         if chunk:
             self._shared.note_progress()
             self._stream.add(chunk, len(chunk))

@@ -103,6 +103,8 @@ class LiveResponse:
         self.chunks = chunks
         """An iterator of the body."""
         self.close = close
+        self.on_read: Callable[[], object] = lambda: None
+        """Is called when the caller reads a part of a chunk."""
         self.on_iterator_exit: Callable[[], object] = lambda: None
         """Is called when the caller's iterator ends early, for example after a ``break`` or a cancellation."""
         self.has_added_credential = False

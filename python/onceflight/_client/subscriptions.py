@@ -5,9 +5,8 @@ would then fill the memory, so such a stream never reaches its end. These rules 
 
 1. A reader leaves when its response is garbage collected.
 2. A reader leaves when its iterator ends early. An httpx response is part of a reference cycle, so rule 1 applies late.
-3. A caller does not join a stream from which it is already reading, except with a GET.
-4. Nobody joins a stream whose readers have needed no new chunk for ``fanout.MAX_IDLE`` seconds. Reading buffered chunks
-   does not count, because each replay would then extend that time.
+3. A caller does not join a stream in which its own reader has paused, except with a GET.
+4. Nobody joins a stream whose readers have all paused for ``fanout.MAX_IDLE`` seconds.
 
 Only rule 1 applies to a stream that ``is_keyed``, because the other rules could repeat its operation.
 """
@@ -17,6 +16,7 @@ from __future__ import annotations
 import os
 from contextvars import ContextVar
 from math import inf
+from time import monotonic
 from typing import Any, AsyncIterator, Hashable, Iterator, List, Optional, Tuple
 from weakref import ref
 
@@ -43,10 +43,10 @@ async def join(key: Hashable, call: Call) -> Reader:
     source: Optional[Source] = stream.producer
     if source is None or source.is_keyed:
         return reader
-    if call.method != "GET" and any(own.stream is stream and own.position for own in _own_readers()):
+    if source.is_idle or (call.method != "GET" and _has_paused_in(stream)):
         stream.close()
         reader.close()
-    elif call.is_async and stream.buffer.count and stream.expires_at != inf:  # No reader is waiting for a chunk.
+    elif call.is_async and stream.buffer.count and source.advanced_at != inf:  # No reader is waiting for a chunk.
         reader.close()
         await _run_finalizers(stream)
     else:
@@ -71,6 +71,7 @@ def subscribe(reader: Reader, call: Call, response: Any) -> LiveResponse:
         live = AsyncLiveResponse(source.head, response, subscription.chunks_async(), subscription.close_async)
     else:
         live = LiveResponse(source.head, response, subscription.chunks(), subscription.close)
+    live.on_read = subscription.note_read
     if not source.is_keyed:
         live.on_iterator_exit = subscription.close
     # This clears `can_pass_through`, so the adapter gives the caller these chunks instead of the connection.
@@ -82,12 +83,20 @@ def _own_readers() -> List[Reader]:
     return [reader for reference in _readers.get() if (reader := reference()) is not None]
 
 
+def _has_paused_in(stream: Stream) -> bool:
+    """Returns whether this caller has paused in the stream. A reader that is waiting is in use by another thread or
+    task, for example because a thread pool only opened the response.
+    """
+    return any(own.stream is stream and own.position and not own.is_waiting for own in _own_readers())
+
+
 async def _run_finalizers(stream: Stream) -> None:
     """Lets the event loop close the iterators that other tasks have just dropped, unless the stream advances."""
-    expires_at = stream.expires_at
+    source: Source = stream.producer
+    advanced_at = source.advanced_at
     for _ in range(FINALIZER_ITERATIONS):
         await sleep(0)
-        if not stream.is_open or stream.expires_at != expires_at:
+        if not stream.is_open or source.advanced_at != advanced_at:
             return
 
 
@@ -96,6 +105,9 @@ class _Subscription:
 
     def __init__(self, reader: Reader, call: Call, is_follower: bool) -> None:
         self._process = os.getpid()
+        self._joined_at = monotonic()
+        # The cycle collector clears a weak reference that has a callback before it runs any finalizer.
+        self._weak_self = ref(self, lambda _: None)
         self._reader = reader
         self._source: Source = reader.stream.producer
         self._call = call
@@ -111,9 +123,12 @@ class _Subscription:
         while (chunk := await self._next_chunk()) is not END:
             yield chunk
 
+    def note_read(self) -> None:
+        self._source.note_read(self._joined_at)
+
     def close(self) -> None:
         if self._process == os.getpid():  # A forked child must not read or close its parent's connection.
-            self._source.leave(self._reader)
+            self._source.leave(self._reader, is_collected=self._weak_self() is None)
 
     async def close_async(self) -> None:
         self.close()
@@ -136,6 +151,7 @@ class _Subscription:
             raise self._fail(error)  # noqa: B904 - it may be the same error
         if chunk is TIMED_OUT:
             raise self._fail(None)
+        self.note_read()
         return chunk
 
     def _fail(self, error: Optional[Exception]) -> Exception:
