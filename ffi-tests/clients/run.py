@@ -46,9 +46,7 @@ def install(package, wheel, folder):
 
 def build_reqwest_recipe(folder):
     (folder / "src").mkdir()
-    # With worker threads, the mock can complete the first call before the main thread has started the second.
-    program = manual.program("reqwest_client.rs").replace("#[tokio::main]", '#[tokio::main(flavor = "current_thread")]')
-    (folder / "src/main.rs").write_text(program)
+    (folder / "src/main.rs").write_text(manual.program("reqwest_client.rs"))
     (folder / "Cargo.toml").write_text('[workspace]\n\n[package]\nname = "recipe"\nedition = "2024"\n')
     commands = [
         ["add", "onceflight", "--path", ROOT],
