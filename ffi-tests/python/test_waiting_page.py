@@ -1,7 +1,7 @@
-"""Tests a double click at a slow bank over HTTP, in Flask and Django, and beside a worker of release 0.1.6.
+"""Tests a double click at a slow bank over HTTP, in Flask and Django, with two workers.
 
-That worker runs the release's Python package from the git history. Its library is $ONCEFLIGHT_TEST_RELEASED_LIBRARY, or
-else the current one.
+With `--all`, the other worker runs the Python package of release 0.1.6, which needs the git history. Its library is
+$ONCEFLIGHT_TEST_RELEASED_LIBRARY, or else the current one.
 """
 
 import http.client
@@ -102,11 +102,15 @@ class WaitingPage:
         cls.addClassCleanup(shutil.rmtree, cls.folder)
         cls.url = cls.database()
         cls.server = cls.serve()
+        cls.other = cls.serve_release() if os.environ.get("ONCEFLIGHT_TEST_ALL") else cls.serve()
+
+    @classmethod
+    def serve_release(cls):
         archive = subprocess.run(["git", "archive", RELEASE, "python"], cwd=ROOT, stdout=subprocess.PIPE, check=False)
         assert archive.returncode == 0, f"commit {RELEASE} is missing; in a shallow clone, run git fetch --unshallow"
         subprocess.run(["tar", "-x"], input=archive.stdout, cwd=cls.folder, check=True)
         library = os.environ.get("ONCEFLIGHT_TEST_RELEASED_LIBRARY", LIBRARY)
-        cls.released = cls.serve(PYTHONPATH=f"{cls.folder / 'python'}:{HERE}", ONCEFLIGHT_LIBRARY=library)
+        return cls.serve(PYTHONPATH=f"{cls.folder / 'python'}:{HERE}", ONCEFLIGHT_LIBRARY=library)
 
     @classmethod
     def database(cls):
@@ -148,8 +152,8 @@ class WaitingPage:
 
     def test_a_decline_is_reported_and_another_card_is_accepted(self):
         for view in "plain", *REPEATABLE_VIEWS:
-            for server in self.server, self.released:
-                with self.subTest(view, is_released=server is self.released):
+            for server in self.server, self.other:
+                with self.subTest(view, is_other=server is self.other):
                     customer = self.double_click(view, "declined")
                     self.assert_page(customer.poll(), NOT_ACCEPTED)
                     self.assert_page(customer.poll(), NOT_ACCEPTED)
@@ -161,7 +165,7 @@ class WaitingPage:
         for view in "lock", "key":
             customer = self.double_click(view, "declined")
             with ThreadPoolExecutor(6) as threads:
-                pages = list(threads.map(customer.click, ["good"] * 6, [self.server, self.released] * 3))
+                pages = list(threads.map(customer.click, ["good"] * 6, [self.server, self.other] * 3))
             self.assertIn(RECEIPT, pages)
             self.assertEqual(customer.cards_tried(), ["declined", "good"])
 
@@ -183,7 +187,7 @@ class WaitingPage:
 
     def test_only_a_decline_changes_the_provider_key_on_either_worker(self):
         customer = self.double_click("lock", "declined")
-        for card, server in ("times-out", self.released), ("declined", self.server), ("good", self.released):
+        for card, server in ("times-out", self.other), ("declined", self.server), ("good", self.other):
             customer.poll()
             customer.click(card, server)
         keys = customer.calls.with_suffix(".keys").read_text().split()
@@ -191,7 +195,7 @@ class WaitingPage:
 
     def test_an_operator_does_not_restore_a_decline(self):
         engine = create_engine(self.url, poolclass=NullPool)
-        for server, happened in (self.server, False), (self.released, True):
+        for server, happened in (self.server, False), (self.other, True):
             customer = self.double_click("blocking-lock", "declined")
             lock = f"order {customer.form['order']}"
             with engine.begin() as connection:
@@ -206,7 +210,7 @@ class WaitingPage:
             self.assert_page(customer.poll(), MAY_BE_CHARGED)
 
     def test_a_decline_is_not_reported_after_a_crash(self):
-        for server in self.server, self.released:
+        for server in self.server, self.other:
             customer = self.double_click("key", "declined")
             self.assertRaises(ConnectionError, customer.click, "crashes", server)
             until(lambda poll=customer.poll: WAITING[1] not in poll().text, "the end of the lease")
@@ -243,8 +247,8 @@ class WaitingPage:
 
     def test_a_decline_is_not_reported_after_a_later_run(self):
         for view in REPEATABLE_VIEWS:
-            for server in self.server, self.released:
-                with self.subTest(view, is_released=server is self.released):
+            for server in self.server, self.other:
+                with self.subTest(view, is_other=server is self.other):
                     customer = self.double_click(view, "declined")
                     customer.click("times-out", server)
                     self.assert_page(customer.poll(), MAY_BE_CHARGED)
@@ -253,7 +257,7 @@ class WaitingPage:
                     self.assertEqual(customer.cards_tried(), ["declined", "times-out", "declined"])
 
     def test_a_decline_is_not_reported_once_another_form_has_taken_the_lock(self):
-        for server in self.server, self.released:
+        for server in self.server, self.other:
             customer = self.double_click("field-lock", "declined")
             customer.form["idempotency_key"] = str(uuid.uuid4())
             with customer.at_the_bank("times-out", server):
@@ -261,14 +265,14 @@ class WaitingPage:
             self.assert_page(customer.poll(), MAY_BE_CHARGED)
 
     def test_a_decline_is_not_reported_after_a_run_with_other_credentials(self):
-        for server in self.server, self.released:
+        for server in self.server, self.other:
             customer = self.double_click("repeatable", "declined")
             customer.click("times-out", server, Authorization="Bearer renewed")
             self.assert_page(customer.poll(), MAY_BE_CHARGED)
 
     def test_either_click_may_reach_the_released_worker(self):
         for view in "lock", "key":
-            for servers in (self.released, self.server), (self.server, self.released):
+            for servers in (self.other, self.server), (self.server, self.other):
                 self.assert_page(self.double_click(view, "good", *servers).poll(), RECEIPT)
                 self.assert_page(self.double_click(view, "declined", *servers).poll(), MAY_BE_CHARGED)
 
@@ -276,7 +280,7 @@ class WaitingPage:
         for view in "lock", "key":
             for card, expected in ("good", RECEIPT), ("declined", MAY_BE_CHARGED):
                 customer = self.double_click(view, card)
-                self.assert_page(customer.poll(self.released), expected)
+                self.assert_page(customer.poll(self.other), expected)
                 self.assertEqual(customer.cards_tried(), [card])
 
     def test_only_its_customer_learns_of_a_decline(self):
