@@ -48,7 +48,7 @@ from .sessions import SessionResponse, Sessions, SessionStats
 from .statements import sql
 from .table import Stats, Table
 
-__version__ = "0.1.6"
+__version__ = "0.1.7"
 library_version: str = _lib.version_string().decode()
 
 __all__ = [
