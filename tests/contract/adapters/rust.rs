@@ -5,7 +5,8 @@
 
 use std::collections::HashMap;
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::{Arc, LazyLock};
+use std::pin::pin;
+use std::sync::{Arc, LazyLock, RwLock};
 use std::time::Duration;
 use std::{env, future, io, process, thread};
 
@@ -20,6 +21,11 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
 /// A runtime that makes progress only while a call is inside its `block_on`.
 static IDLE_RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| runtime::Builder::new_current_thread().enable_time().build().unwrap());
+
+/// An async `run` holds this lock for reading while it is polled, so that `abort` can wait for all
+/// polls to end. The statistics count a follower during its first poll, but only after that poll is
+/// the follower certain to keep the work alive.
+static POLLS: RwLock<()> = RwLock::new(());
 
 fn main() {
     let is_async = env::args().nth(1).expect("pass threads or async") == "async";
@@ -43,7 +49,10 @@ fn main() {
                 let table = Arc::clone(&table);
                 thread::spawn(move || report(&id, || table.call(&command, work, abort, is_async)));
             }
-            "abort" => aborts.remove(&id).unwrap().send(()).unwrap(),
+            "abort" => {
+                let _no_polls = POLLS.write().unwrap();
+                aborts.remove(&id).unwrap().send(()).unwrap();
+            }
             "return" | "fail" | "panic" | "cancel" | "abandon" | "decline" => {
                 let sent = endings.remove(&id).unwrap().send(command);
                 assert!(sent.is_ok(), "the table has dropped the work of call {id}");
@@ -79,6 +88,11 @@ type Abort = oneshot::Receiver<()>;
 
 /// Awaits an async `run`, or drops it as `JoinHandle::abort` would.
 async fn abortable<T>(call: impl Future<Output = T>, abort: Abort) -> Option<T> {
+    let mut call = pin!(call);
+    let call = future::poll_fn(|cx| {
+        let _polling = POLLS.read().unwrap();
+        call.as_mut().poll(cx)
+    });
     tokio::select! {
         outcome = call => Some(outcome),
         Ok(()) = abort => None,
