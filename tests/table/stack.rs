@@ -10,10 +10,6 @@ use crate::support::*;
 /// With this many bytes per level, 500 levels fit into a thread's default stack of 2 MiB.
 const MAX_BYTES: u64 = 4000;
 
-/// The measurement of an async call includes its executor's frames and the copies of its future,
-/// whose size depends on the compiler and the target.
-const MAX_ASYNC_BYTES: u64 = 6000;
-
 /// Returns an address in the newest stack frame.
 #[inline(never)]
 fn stack_address() -> u64 {
@@ -24,15 +20,10 @@ fn stack_address() -> u64 {
 /// Checks a call that returns the [`stack_address`] of its work.
 #[track_caller]
 fn assert_small_frames(call: &dyn Fn() -> u64) {
-    assert_frames_fit(MAX_BYTES, call);
-}
-
-#[track_caller]
-fn assert_frames_fit(max_bytes: u64, call: &dyn Fn() -> u64) {
     let bytes = stack_address().abs_diff(black_box(call)());
     // AddressSanitizer moves local variables to the heap, where their distance has no meaning.
     if env::var_os("ASAN_OPTIONS").is_none() {
-        assert!(bytes <= max_bytes, "the call occupies {bytes} bytes of stack");
+        assert!(bytes <= MAX_BYTES, "the call occupies {bytes} bytes of stack");
     }
 }
 
@@ -67,7 +58,7 @@ fn run_many_has_small_frames() {
 #[test]
 fn run_async_scoped_has_small_frames() {
     let table = Table::new();
-    assert_frames_fit(MAX_ASYNC_BYTES, &|| {
+    assert_small_frames(&|| {
         let call = table.run_async_scoped("k", async { stack_address() });
         pollster::block_on(call).unwrap().value
     });
