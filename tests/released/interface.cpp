@@ -325,7 +325,7 @@ void invalidation(const Table &table)
     RETURNS(Options().evict_by_popularity().evict_by_popularity(false), Options &);
 }
 
-// The rest covers ccb6520 and 0de1563. asio.cpp covers their onceflight-asio.hpp.
+// The rest covers ccb6520, 0de1563 and 5436e1c. asio.cpp covers their onceflight-asio.hpp.
 
 // A program may share a Table with plugins that were built with another release's header.
 static_assert(sizeof(Table) == sizeof(std::pair<std::shared_ptr<void>, bool>));
@@ -388,3 +388,8 @@ void callbacks(const Dispatcher &dispatcher, const Table &table, const Request &
 #endif
 
 static_assert(std::is_nothrow_default_constructible_v<Answer> && std::is_nothrow_default_constructible_v<Result<int>>);
+
+void scoped_table(const std::string &url, const Options &options, std::string_view scope)
+{
+    FALLIBLE(Table::open(url, options, scope), Table);
+}

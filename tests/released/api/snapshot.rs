@@ -88,6 +88,7 @@ use onceflight::ffi::ONCEFLIGHT_HTTP_LENGTH_REQUIRED as _;
 use onceflight::ffi::ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED as _;
 use onceflight::ffi::ONCEFLIGHT_HTTP_MIDDLEWARE as _;
 use onceflight::ffi::ONCEFLIGHT_HTTP_NOTHING_HAPPENED as _;
+use onceflight::ffi::ONCEFLIGHT_HTTP_NOT_ACCEPTED as _;
 use onceflight::ffi::ONCEFLIGHT_HTTP_NOT_EXECUTED as _;
 use onceflight::ffi::ONCEFLIGHT_HTTP_NO_RESPONSE as _;
 use onceflight::ffi::ONCEFLIGHT_HTTP_OFF as _;
@@ -920,6 +921,7 @@ fn http_Problem_build_NothingHappened() -> onceflight::http::Problem { oncefligh
 fn http_Problem_build_RecordCorrupt() -> onceflight::http::Problem { onceflight::http::Problem::RecordCorrupt }
 fn http_Problem_build_NoResponse(f_0: http::StatusCode) -> onceflight::http::Problem { onceflight::http::Problem::NoResponse(f_0) }
 fn http_Problem_build_CarriedOut() -> onceflight::http::Problem { onceflight::http::Problem::CarriedOut }
+fn http_Problem_build_NotAccepted(f_0: http::StatusCode) -> onceflight::http::Problem { onceflight::http::Problem::NotAccepted(f_0) }
 fn http_Problem_of(a0: &onceflight::Error) -> onceflight::http::Problem { <onceflight::http::Problem>::of(a0) }
 fn http_Problem_status<'this>(this: &'this onceflight::http::Problem) -> http::StatusCode { <onceflight::http::Problem>::status(this) }
 fn http_Problem_name<'this>(this: &'this onceflight::http::Problem) -> &'static str { <onceflight::http::Problem>::name(this) }

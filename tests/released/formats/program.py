@@ -274,6 +274,10 @@ class JobsOf0de1563(JobsOf82f168f):
     fixture = "0de1563/jobs"
 
 
+class JobsOf5436e1c(JobsOf82f168f):
+    fixture = "5436e1c/jobs"
+
+
 class Orders(Case):
     fixture, has_notes = "5f91736/proxy", True
 
@@ -371,6 +375,10 @@ class OrdersOfCcb6520(OrdersOf181e1ff):
 
 class OrdersOf0de1563(OrdersOfCcb6520):
     fixture = "0de1563/proxy"
+
+
+class OrdersOf5436e1c(OrdersOfCcb6520):
+    fixture = "5436e1c/proxy"
 
 
 class OrdersOfD6d4f8b(Orders):

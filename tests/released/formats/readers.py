@@ -87,3 +87,7 @@ class ReadersOfCcb6520(Readers):
 
 class ReadersOf0de1563(Readers):
     fixture = "0de1563/readers"
+
+
+class ReadersOf5436e1c(Readers):
+    fixture = "5436e1c/readers"
