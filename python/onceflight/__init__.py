@@ -6,6 +6,7 @@ with Table(completed_ttl=0.5) as table:
     page = table.run("GET /", lambda: fetch("/"))
 """
 
+from . import no_result as no_result
 from ._native import Key
 from ._native import lib as _lib
 from ._operators import Record
