@@ -1,0 +1,215 @@
+"""Tests the scheduler guide's Celery program with prefork workers on a private Redis."""
+
+import os
+import runpy
+import signal
+import subprocess
+import threading
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+from recipe_services import BURST, SHORT_LEASE, Services, file_of, free_port, kill, poll
+
+from stores import LOCKER
+from support import Thread, python
+
+pytestmark = pytest.mark.nightly
+
+TIME_LIMIT = 5
+# The tests pass the name of the work as the order or the customer, and each task records its final state.
+WORK = """
+from celery.signals import task_postrun
+
+send_invoice = write_export = work
+
+@task_postrun.connect
+def record_state(state, args, **details):
+    work.record(state, args[0])
+"""
+
+
+class CeleryTasks(Services):
+    def setUp(self):
+        super().setUp()
+        self.port = free_port()
+        redis = self.start("redis-server", "--bind", "127.0.0.1", "--port", self.port, "--save", "")
+        self.until_listening(redis, self.port)
+
+    def service(self, name="billing", lease=None):
+        """Installs the program, and loads it as the application that queues tasks would."""
+        program = file_of("schedulers.md", "celery_tasks.py").replace(":6379", f":{self.port}")
+        module = self.install(name, program + WORK, lease)
+        # Celery would otherwise register each task with the applications of later tests too.
+        with mock.patch("celery.app.base.connect_on_app_finalize"):
+            tasks = SimpleNamespace(**runpy.run_path(str(module), run_name=name))
+            tasks.app.finalize()
+        self.addCleanup(tasks.table.close)
+        self.addCleanup(tasks.app.close)
+        self.assertEqual(tasks.app.conf.broker_url, f"redis://127.0.0.1:{self.port}", "unset CELERY_BROKER_URL")
+        return tasks
+
+    def worker(self, name="billing"):
+        return self.python("-m", "celery", "-A", name, "worker", "--concurrency", 3, "--without-mingle")
+
+    def queued(self, tasks):
+        with tasks.app.connection() as connection:
+            return connection.default_channel.client.llen(tasks.app.conf.task_default_queue)
+
+    def expire_visibility_timeout(self, tasks):
+        """Redelivers the unacknowledged tasks, as any worker does after an hour."""
+        # Nothing would be redelivered while a worker holds the default mutex.
+        options = {"visibility_timeout": 0, "unacked_mutex_key": "mutex of the test"}
+        with tasks.app.connection(transport_options=options) as connection:
+            connection.default_channel.qos.restore_visible(interval=1)
+
+    def begin_held_tasks(self, tasks):
+        """Starts an invoice and an export that stay in progress, and returns the IDs of their processes."""
+        self.work.hold("order")
+        self.work.hold("customer")
+        tasks.invoice.delay("order")
+        tasks.request_export("customer")
+        return [self.until_recorded("began", name) for name in ("order", "customer")]
+
+    def finish_second_attempts(self):
+        for name in ("order", "customer"):
+            self.work.release(name)
+            self.until_recorded("SUCCESS", name)
+            self.assert_runs(name, began=2)
+
+    def test_each_service_runs_a_burst_with_duplicates_once(self):
+        for count, service in enumerate(("billing", "shipping"), start=1):
+            tasks = self.service(service)
+            for name in sorted(2 * BURST):
+                tasks.invoice.delay(name)
+                tasks.request_export(name)  # An order and a customer may have the same ID.
+            self.assertEqual(self.queued(tasks), 3 * len(BURST))
+            self.worker(service)
+            for name in BURST:
+                self.until_recorded("SUCCESS", name, 3 * count)
+                self.assert_runs(name, began=2 * count, done=2 * count)
+
+    def test_failed_task_can_be_queued_again(self):
+        tasks = self.service()
+        self.worker()
+        for name, enqueue in (("order", tasks.invoice.delay), ("customer", tasks.request_export)):
+            self.work.fail_once(name)
+            enqueue(name)
+            self.until_recorded("FAILURE", name)
+            enqueue(name)
+            self.until_recorded("SUCCESS", name)
+            self.assert_runs(name, began=2)
+
+    def test_duplicates_of_slow_tasks_retry_beyond_the_lease_and_their_time_limit(self):
+        tasks = self.service(lease=SHORT_LEASE)
+        self.worker()
+        self.begin_held_tasks(tasks)
+        tasks.invoice.apply_async(["order"], time_limit=TIME_LIMIT)
+        tasks.request_export("customer")
+        for name in ("order", "customer"):
+            self.until_recorded("RETRY", name, 3 * SHORT_LEASE)  # A task retries at most twice per second.
+            self.assert_runs(name, done=0)
+        with mock.patch.object(tasks.export, "apply_async", side_effect=AssertionError("an export is waiting")):
+            tasks.request_export("customer")
+        for name in ("order", "customer"):
+            self.work.release(name)
+            self.until_recorded("SUCCESS", name, 2)
+        self.assert_runs("order")
+        self.assert_runs("customer", began=2, done=2)
+
+    def test_invoice_that_outlasts_the_visibility_timeout_is_sent_once(self):
+        tasks = self.service()
+        self.worker()
+        self.work.hold("order")
+        tasks.invoice.delay("order")
+        self.until_recorded("began", "order")
+        self.expire_visibility_timeout(tasks)
+        self.until_recorded("RETRY", "order")
+        self.work.release("order")
+        self.until_recorded("SUCCESS", "order", 2)
+        self.assert_runs("order")
+
+    def check_time_limit(self, **limit):
+        tasks = self.service(lease=SHORT_LEASE)
+        self.worker()
+        for name, task in (("order", tasks.invoice), ("customer", tasks.export)):
+            self.work.hold(name)
+            task.apply_async([name], **limit)
+            self.until_recorded("began", name)
+        self.begin_held_tasks(tasks)
+        for name in ("order", "customer"):
+            self.until_recorded("began", name, 2)
+        self.finish_second_attempts()
+
+    def test_next_task_does_the_work_after_a_soft_time_limit(self):
+        self.check_time_limit(soft_time_limit=TIME_LIMIT)
+
+    def test_next_task_does_the_work_after_a_hard_time_limit(self):
+        self.check_time_limit(time_limit=TIME_LIMIT)
+
+    def test_tasks_of_killed_pool_processes_are_not_lost(self):
+        tasks = self.service(lease=SHORT_LEASE)
+        self.worker()
+        for process in self.begin_held_tasks(tasks):
+            os.kill(process, signal.SIGKILL)
+        self.finish_second_attempts()
+
+    def test_tasks_of_a_killed_worker_are_not_lost(self):
+        tasks = self.service(lease=SHORT_LEASE)
+        worker = self.worker()
+        self.begin_held_tasks(tasks)
+        kill(worker)
+        self.expire_visibility_timeout(tasks)
+        self.worker()
+        self.finish_second_attempts()
+
+    def test_export_that_has_lost_its_lock_is_repeated(self):
+        """The late export may have overwritten a newer one with old data."""
+        tasks = self.service()
+        self.worker()
+        self.work.hold("customer")
+        tasks.export.delay("customer")
+        self.until_recorded("began", "customer")
+        self.assertEqual(tasks.table.evict_scope("billing"), 1)
+        self.work.release("customer")
+        self.until_recorded("SUCCESS", "customer")
+        self.assert_runs("customer", began=2, done=2)
+
+    def test_change_is_exported_while_an_earlier_request_is_stalled(self):
+        tasks = self.service()
+        self.worker()
+        resume = threading.Event()
+        self.addCleanup(resume.set)
+        enqueue = tasks.export.delay
+
+        def enqueue_and_stall(customer):
+            enqueue(customer)
+            resume.wait()
+
+        with mock.patch.object(tasks.export, "delay", enqueue_and_stall):
+            stalled = Thread(tasks.request_export, "customer")
+            self.until_recorded("SUCCESS", "customer")
+        second = Thread(tasks.request_export, "customer")
+        poll(lambda: not second.is_alive() or tasks.table.stats().waiting, "the second request")
+        resume.set()
+        stalled.result()
+        second.result()
+        self.until_recorded("SUCCESS", "customer", 2)
+        tasks.request_export("customer")
+        self.until_recorded("SUCCESS", "customer", 3)
+        self.assert_runs("customer", began=3, done=3)
+
+    def test_tasks_survive_an_unavailable_store(self):
+        tasks = self.service()
+        self.worker()
+        tasks.invoice.delay("first")
+        self.until_recorded("SUCCESS", "first")
+        locker = python("-c", LOCKER, str(self.folder / "tasks.db"), stdin=subprocess.PIPE)
+        with locker:
+            self.assertEqual(locker.stdout.readline(), "locked\n")
+            tasks.invoice.delay("order")
+            tasks.request_export("customer")
+            self.until_recorded("RETRY", "order")
+        for name in ("order", "customer"):
+            self.until_recorded("SUCCESS", name)
+            self.assert_runs(name)
