@@ -49,8 +49,8 @@ class CeleryTasks(Services):
         self.assertEqual(tasks.app.conf.broker_url, f"redis://127.0.0.1:{self.port}", "unset CELERY_BROKER_URL")
         return tasks
 
-    def worker(self, name="billing"):
-        return self.python("-m", "celery", "-A", name, "worker", "--concurrency", 3, "--without-mingle")
+    def worker(self, name="billing", flags=()):
+        return self.python("-m", "celery", "-A", name, "worker", "--concurrency", 3, "--without-mingle", *flags)
 
     def queued(self, tasks):
         with tasks.app.connection() as connection:
@@ -74,6 +74,7 @@ class CeleryTasks(Services):
     def finish_second_attempts(self):
         for name in ("order", "customer"):
             self.work.release(name)
+        for name in ("order", "customer"):
             self.until_recorded("SUCCESS", name)
             self.assert_runs(name, began=2)
 
@@ -154,13 +155,13 @@ class CeleryTasks(Services):
             os.kill(process, signal.SIGKILL)
         self.finish_second_attempts()
 
-    def test_tasks_of_a_killed_worker_are_not_lost(self):
-        tasks = self.service(lease=SHORT_LEASE)
+    def test_tasks_of_a_killed_worker_survive_a_lease_that_exceeds_their_time_limit(self):
+        tasks = self.service(lease=4 * TIME_LIMIT)
         worker = self.worker()
         self.begin_held_tasks(tasks)
         kill(worker)
         self.expire_visibility_timeout(tasks)
-        self.worker()
+        self.worker(flags=["--time-limit", TIME_LIMIT])
         self.finish_second_attempts()
 
     def test_export_that_has_lost_its_lock_is_repeated(self):

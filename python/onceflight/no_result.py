@@ -2,7 +2,8 @@
 
 With ``serializer=no_result``, a store records that the work was done, whatever the work returned, and ``run`` returns
 None to every caller. That includes a key whose cached result another serializer wrote, or could not write. A table in
-memory uses no serializer, and still returns the work's result.
+memory uses no serializer, and still returns the work's result. A generator with ``@dedupe`` needs another serializer,
+because its items are its result.
 
 The record is JSON's ``null``, which the default serializer reads as None too.
 """
