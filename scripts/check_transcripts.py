@@ -57,6 +57,8 @@ EARLIER_PAGES = {
 
 # ffi-tests/clients/run.py runs these files of the manual, because each needs its own packages and a mock API.
 CLIENT_FILES = {"openai_client.py", "anthropic_client.py", "stripe_client.py", "aiohttp_client.py", "reqwest_client.rs"}
+# ffi-tests/python/test_recipes_*.py run these files, because each needs a broker.
+BROKER_FILES = {"celery_tasks.py", "nats_consumer.py"}
 
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 FILE_NAME = re.compile(r"(?:#|//|/\*) (\w[\w/-]*\.\w+)(?: \*/)?\n")
@@ -100,7 +102,7 @@ def steps_of(page: Path) -> Iterator[File | Command]:
         if language == "console":
             parts = COMMAND.split(text)[1:]
             yield from map(Command, parts[0::3], parts[1::3], parts[2::3])
-        elif (name := FILE_NAME.match(text)) and name[1] not in CLIENT_FILES:
+        elif (name := FILE_NAME.match(text)) and name[1] not in CLIENT_FILES | BROKER_FILES:
             yield File(name[1], text[name.end() :])
 
 
