@@ -9,6 +9,7 @@ mod harness;
 mod inspect;
 mod kills;
 mod last_run;
+mod mixed_stdout;
 mod outages;
 mod overlap;
 mod recipes;

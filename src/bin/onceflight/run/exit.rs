@@ -20,7 +20,7 @@ pub fn by_signal(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }
 
-/// The exit code and message of a command that has not run the job.
+/// The exit code and message of a command that does not end with its own job's code.
 pub struct Exit {
     code: u8,
     why: Option<String>,
@@ -39,6 +39,14 @@ impl Exit {
 
     pub fn own(why: impl Display) -> Self {
         Self::new(OWN_ERROR, why)
+    }
+
+    /// Creates the exit that replaces a success if stdout holds the output of two runs.
+    pub fn mixed_stdout() -> Self {
+        Self::own(
+            "stdout begins with the output of a run that has no result. The job then ran again \
+             and exited with 0; add 2>&1 or --no-capture if only that code matters",
+        )
     }
 
     pub fn code(&self) -> u8 {
