@@ -16,5 +16,6 @@ mod recipes;
 mod results;
 mod signals_and_tty;
 mod skip;
+mod store_file;
 mod ttl;
 mod waiting;
