@@ -16,6 +16,7 @@ mod hangs;
 mod hung_keys;
 mod keys;
 mod logs;
+mod memory;
 mod nested_router;
 mod order;
 mod pages;

@@ -51,7 +51,8 @@ impl FetchReader {
     /// Creates a fetch, and returns its first reader.
     pub fn sender(registry: &Arc<Registry>, sent: SentRequest, future: InnerFuture) -> Self {
         let allowance = Allowance::start(registry, sent.key, sent.compared.reads);
-        let fetch = Fetch::new(sent, allowance, future, registry.settings.memory.reservation());
+        let reservation = registry.settings.memory.reservation_for_response(sent.compared.reads);
+        let fetch = Fetch::new(sent, allowance, future, reservation);
         Self {
             registry: Arc::clone(registry),
             fetch: Arc::new(fetch),
