@@ -128,6 +128,22 @@ fn the_example_takes_each_order_once() {
     );
 }
 
+#[test]
+fn two_servers_take_each_order_of_a_burst_once() {
+    const ORDERS: usize = 60;
+    let schema = Schema::new("burst");
+    let shops = [(); 2].map(|()| Shop::open(&schema, "127.0.0.1:0", 2));
+    let send_to_both = |number| {
+        shops.each_ref().map(|shop| send(&shop.address, &format!("tea-{number}")).unwrap())
+    };
+    let connections: Vec<_> = (0..ORDERS).flat_map(send_to_both).collect();
+    for connection in connections {
+        let response = io::read_to_string(connection).unwrap();
+        assert!(response.starts_with("HTTP/1.1 201 "), "{response}");
+    }
+    assert_eq!(schema.orders().into_values().collect::<Vec<_>>(), [1; ORDERS]);
+}
+
 /// Some clients time out and retry later, while the server is repeatedly stopped and replaced.
 #[test]
 fn restarts_under_load_take_each_order_once() {
