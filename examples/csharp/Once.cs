@@ -56,7 +56,8 @@ sealed class Once
         try
         {
             var result = work();
-            if (Native.onceflight_complete(table, lead, 200, result, (UIntPtr)result.Length) == Native.TooLarge)
+            if (result == null
+                || Native.onceflight_complete(table, lead, 200, result, (UIntPtr)result.Length) == Native.TooLarge)
                 Native.onceflight_complete_unkept(table, lead, 200); // Report completion without a result.
             return result;
         }

@@ -61,8 +61,9 @@ public final class Once {
         }
         try {
             byte[] result = work.get();
-            int code = LIBRARY.onceflight_complete(table, lead.getValue(), 200, result, result.length);
-            if (code == Onceflight.TOO_LARGE) {
+            if (result == null
+                    || LIBRARY.onceflight_complete(table, lead.getValue(), 200, result, result.length)
+                            == Onceflight.TOO_LARGE) {
                 LIBRARY.onceflight_complete_unkept(table, lead.getValue(), 200); // Report completion without a result.
             }
             return result;

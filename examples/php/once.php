@@ -31,7 +31,14 @@ function once(FFI $once, FFI\CData $table, string $key, callable $work): string
         check($once, $outcome);
     }
     try {
-        $text = (string) $work();
+        $result = $work();
+        try {
+            $text = (string) $result;
+        } catch (Throwable $error) {
+            // The work has finished, so it must not run again.
+            $once->onceflight_complete_unkept($table, $lead->cdata, 200);
+            throw $error;
+        }
         $code = $once->onceflight_complete($table, $lead->cdata, 200, $text, strlen($text));
         if ($code === $once->ONCEFLIGHT_E_TOO_LARGE) {
             $once->onceflight_complete_unkept($table, $lead->cdata, 200); // Report completion without a result.
