@@ -49,6 +49,8 @@ def page(text, field):
 def login():
     if request.method == "POST":
         login_user(User(request.form["name"]))
+        session.permanent = True
+        session["cart"] = "a lamp"
         return redirect("/")
     return page("Who are you?", "name")
 
@@ -89,6 +91,7 @@ def order():
         raise NothingHappened(page("This card was declined. Another one?", "card"))
     db.session.add(Order(customer=current_user.id))
     db.session.commit()
+    session.pop("cart", None)
     return redirect(f"/orders/{Order.query.count()}")
 
 
@@ -96,4 +99,4 @@ def order():
 @login_required
 def show(number):
     order = db.get_or_404(Order, number)
-    return f"Order {number} of {order.customer}"
+    return f"Order {number} of {order.customer}. Your cart holds {session.get('cart', 'nothing')}."

@@ -61,6 +61,11 @@ class Customers(SlowBank, ProcessCase):
         self.browser.until("Your card?")
         self.assert_charged("ada")
 
+    def test_the_paid_cart_is_empty_after_the_waiting_page(self):
+        self.double_click("4242")
+        self.assertIn("Your cart holds nothing", self.browser.until(self.receipt))
+        self.assert_charged("ada")
+
     def test_a_reload_after_a_broken_connection_charges_once(self):
         self.log_in("ada")
         self.pay()
