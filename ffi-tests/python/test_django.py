@@ -69,7 +69,7 @@ class Browser:
         deadline = time.monotonic() + PATIENCE
         while True:
             status, body = self.open(action, fields)
-            must_wait = status == 503 or status == 409 and "still working on it" in body
+            must_wait = status == 503 or status == 409 and "Wait a few seconds" in body
             if not must_wait or time.monotonic() > deadline:
                 return status, body
             # A page without a polling form asks the customer to submit the same form again.

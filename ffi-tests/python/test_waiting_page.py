@@ -19,6 +19,7 @@ from typing import NamedTuple
 from urllib.parse import urlencode
 
 import databases
+import pytest
 import wsgi_servers
 from sqlalchemy import NullPool, create_engine, make_url
 
@@ -37,6 +38,7 @@ BROWSER = {
 
 RECEIPT = 200, "Your receipt"
 WAITING = 409, "still working on it"
+LOCK_IS_BUSY = 409, "We can’t process your form right now"
 NOT_ACCEPTED = 402, "Your request was not accepted"
 MAY_BE_CHARGED = 500, "You may have been charged."
 NOT_CHARGED = 503, "You haven’t been charged."
@@ -149,6 +151,18 @@ class WaitingPage:
                 customer = self.double_click(view, "good")
                 self.assert_page(customer.poll(), RECEIPT)
                 self.assertEqual(customer.cards_tried(), ["good"])
+
+    def test_a_form_at_a_busy_lock_is_not_promised_to_be_processed(self):
+        customer = Customer(self, "lock")
+        with customer.at_the_bank("good"):
+            with_key = customer.post({"idempotency_key": uuid.uuid4()}, self.server, {})
+            without_key = customer.post({}, self.server, {})
+            second_click = customer.click("good")
+        self.assert_page(with_key, LOCK_IS_BUSY)
+        self.assertNotIn(WAITING[1], with_key.text)
+        self.assert_page(without_key, (409, "If you sent it once, it was not processed"))
+        promises = ["have received your form" in page.text for page in (with_key, without_key, second_click)]
+        self.assertEqual(promises, [False, False, True])
 
     def test_a_decline_is_reported_and_another_card_is_accepted(self):
         for view in "plain", *REPEATABLE_VIEWS:
@@ -311,6 +325,15 @@ class Flask(WaitingPage, unittest.TestCase):
     def test_a_page_function_need_not_know_of_declines(self):
         page = self.double_click("lock", "declined").poll(self.serve(SHOP_TRANSLATES="yes"))
         self.assert_page(page, (500, "Ergebnis unbekannt"))
+
+    @pytest.mark.nightly
+    def test_a_page_function_receives_a_busy_lock_as_in_progress(self):
+        server = self.serve(SHOP_TRANSLATES="yes")
+        customer = Customer(self, "lock")
+        with customer.at_the_bank("good"):
+            page = customer.post({"idempotency_key": uuid.uuid4()}, server, {})
+        self.assert_page(page, LOCK_IS_BUSY)
+        self.assertIn("Bitte warten", page.text)
 
 
 class Django(WaitingPage, unittest.TestCase):
