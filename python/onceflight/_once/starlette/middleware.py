@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import warnings
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Callable, Dict, Iterable, List, Optional, Union
+from weakref import ref
 
 from sqlalchemy import Engine, create_engine
 
@@ -20,6 +22,15 @@ if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
 
 EXCHANGE = "onceflight.exchange"  # This is a key of the ASGI scope.
+
+# The reference is weak, because a task that an endpoint starts inherits this variable, and may outlive the request.
+_current_exchange: ContextVar[Optional[ref[Exchange]]] = ContextVar("onceflight_exchange", default=None)
+
+
+def current_exchange() -> Optional[Exchange]:
+    """Returns the exchange of the request that this task or thread is handling."""
+    reference = _current_exchange.get()
+    return None if reference is None else reference()
 
 
 class IdempotencyMiddleware:
@@ -68,6 +79,8 @@ class IdempotencyMiddleware:
             self._is_checked = True
         exchange = Exchange(scope, receive, send)
         scope[EXCHANGE] = self, exchange
+        outer = _current_exchange.get()
+        _current_exchange.set(ref(exchange))
         try:
             await self.app(scope, exchange.receive, exchange.send)
         except BaseException as error:
@@ -75,6 +88,9 @@ class IdempotencyMiddleware:
                 raise
         else:
             await exchange.end()
+        finally:
+            # `reset` would raise if the garbage collector closed this coroutine in another context.
+            _current_exchange.set(outer)
 
     def warn_if_duplicate_name(self, view: Callable[..., Any], name: str, policy: Policy) -> None:
         """Warns if two endpoints have the same name, as all endpoints from one factory function do."""
