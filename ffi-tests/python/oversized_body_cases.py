@@ -4,6 +4,7 @@ import asyncio
 import io
 import tempfile
 import tracemalloc
+import uuid
 
 import fastapi
 import flask
@@ -101,6 +102,34 @@ def test_an_oversized_form_without_a_key_reaches_its_view(post):
 def test_the_limit_is_exact(post):
     assert post({**VIDEO, **KEY}, LIMIT + 1).status_code == 413
     assert post({**VIDEO, **KEY}, LIMIT).text == str(LIMIT)
+
+
+@pytest.mark.parametrize("is_chunked", [False, True])
+@pytest.mark.parametrize(
+    "hook",
+    [lambda: None, lambda: flask.request.form.get("csrf_token"), lambda: flask.request.get_data() and None],
+    ids=["unread", "parsed", "cached"],
+)
+def test_flask_accepts_a_body_of_exactly_its_own_limit(tmp_path, hook, is_chunked):
+    limit = 1000
+    app = flask.Flask(__name__)
+    app.config["MAX_CONTENT_LENGTH"] = limit
+    onceflight.flask.Idempotency(app, f"sqlite:///{tmp_path}/once.db")
+    app.before_request(hook)
+
+    @app.post("/")
+    @onceflight.flask.once(lock="uploads")
+    def upload():
+        return next(iter(flask.request.form), None) or flask.request.get_data()
+
+    def post(length, content_type):
+        headers = {**content_type, "Idempotency-Key": str(uuid.uuid4())}
+        server = {"wsgi.input_terminated": True, **({"HTTP_TRANSFER_ENCODING": "chunked"} if is_chunked else {})}
+        return app.test_client().post("/", data="x" * length, headers=headers, environ_overrides=server)
+
+    for content_type in VIDEO, FORM:
+        assert post(limit, content_type).text == "x" * limit
+        assert post(limit + 1, content_type).status_code == 413
 
 
 def test_a_key_is_found_at_every_offset(monkeypatch):
