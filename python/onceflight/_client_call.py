@@ -61,7 +61,7 @@ class Call(NamedTuple):
     options: Options
     # Whether the library's own code sends the request, and not a mock, a wrapper or an in-process application.
     is_direct: bool
-    # Makes one attempt with a ``time.monotonic`` deadline, and returns a ``LiveResponse``.
+    # Makes one attempt with a ``clock.monotonic`` deadline, and returns a ``LiveResponse``.
     send: Callable[[float], Any]
     is_async: bool  # Whether the caller is a task, which awaits ``send``.
 

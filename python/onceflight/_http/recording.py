@@ -10,9 +10,9 @@ large to store is always forwarded chunk by chunk.
 from __future__ import annotations
 
 import io
-import time
 from typing import Callable, Iterator, Optional, Protocol
 
+from .._common.clock import monotonic
 from .rules import BROKE_OFF, Answer
 
 OnChunk = Optional[Callable[[], object]]
@@ -102,9 +102,9 @@ class Stream:
         return chunk
 
     def close(self) -> None:
-        deadline = time.monotonic() + self._keeper.finish_within
+        deadline = monotonic() + self._keeper.finish_within
         try:
-            while self.is_recorded and time.monotonic() < deadline:
+            while self.is_recorded and monotonic() < deadline:
                 next(self, None)
             self.end(is_whole=False, signs=BROKE_OFF)
         finally:
