@@ -18,6 +18,14 @@ ASYNC_HANDLER = """
 async def handle(message):
     return await asyncio.to_thread(work, message["id"])
 """
+# By default, nats-py closes its connection after 60 attempts to reconnect.
+LONG_OUTAGE_ATTEMPTS = 70
+QUICK_RECONNECTS = """
+async def record_error(error):
+    work.record("failed", "connection")
+
+nats.connect = partial(nats.connect, reconnect_time_wait=0.01, error_cb=record_error)
+"""
 # The guide leaves this part of its first program to the reader.
 BLOCKING_CLIENT = """
 import asyncio, json, nats
@@ -41,10 +49,9 @@ class Consumers:
         import nats  # Only the nightly suites install this package.
 
         super().setUp()
-        port = free_port()
-        self.url = f"nats://127.0.0.1:{port}"
-        server = self.start("nats-server", "--jetstream", "--store_dir", ".", "--addr", "127.0.0.1", "--port", port)
-        self.until_listening(server, port)
+        self.port = free_port()
+        self.url = f"nats://127.0.0.1:{self.port}"
+        self.server = self.start_server(self.port)
         loop = asyncio.new_event_loop()
         self.addCleanup(loop.close)
         self.call = loop.run_until_complete
@@ -52,6 +59,11 @@ class Consumers:
         self.addCleanup(self.call, connection.close())
         self.broker = connection.jetstream(timeout=PATIENCE)
         self.call(self.broker.add_stream(name="orders", subjects=["orders"]))
+
+    def start_server(self, port):
+        server = self.start("nats-server", "--jetstream", "--store_dir", ".", "--addr", "127.0.0.1", "--port", port)
+        self.until_listening(server, port)
+        return server
 
     def serve(self, service="billing", consumers=2, lease=None):
         self.call(self.broker.add_consumer("orders", durable_name=service, ack_wait=ACK_WAIT))
@@ -112,7 +124,20 @@ class BlockingConsumers(Consumers, Services):
 
 class AsyncConsumers(Consumers, Services):
     def program(self):
-        return file_of("messages.md", "nats_consumer.py") + ASYNC_HANDLER
+        return file_of("messages.md", "nats_consumer.py") + ASYNC_HANDLER + QUICK_RECONNECTS
+
+    def test_consumer_outlasts_a_long_outage_of_the_broker(self):
+        self.work.hold("first")
+        self.publish("first", "second")
+        self.serve(consumers=1)
+        self.until_recorded("began", "first")
+        self.server.terminate()
+        self.server.wait()
+        self.work.release("first")
+        self.until_recorded("failed", "connection", LONG_OUTAGE_ATTEMPTS)
+        self.start_server(self.port)
+        self.until_recorded("done", "second")
+        self.assert_runs("first")
 
     def test_handler_that_outlasts_its_lease_occupies_one_consumer(self):
         self.work.hold("slow")
