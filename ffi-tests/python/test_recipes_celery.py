@@ -3,6 +3,7 @@
 import os
 import runpy
 import signal
+import sqlite3
 import subprocess
 import threading
 from types import SimpleNamespace
@@ -12,7 +13,7 @@ import pytest
 from recipe_services import BURST, SHORT_LEASE, Services, file_of, free_port, kill, poll
 
 from stores import LOCKER
-from support import Thread, python
+from support import PATIENCE, Thread, python
 
 pytestmark = pytest.mark.nightly
 
@@ -199,6 +200,29 @@ class CeleryTasks(Services):
         tasks.request_export("customer")
         self.until_recorded("SUCCESS", "customer", 3)
         self.assert_runs("customer", began=3, done=3)
+
+    def test_request_succeeds_if_its_queued_export_cannot_be_recorded(self):
+        tasks = self.service()
+        enqueue = tasks.export.delay
+        connection = sqlite3.connect(self.folder / "tasks.db", timeout=PATIENCE)
+        self.addCleanup(connection.close)
+        failures = {
+            "lost lease": lambda: tasks.table.evict_scope("billing"),
+            "locked store": lambda: connection.in_transaction or connection.execute("BEGIN IMMEDIATE"),
+        }
+
+        def enqueue_and_fail(customer):
+            enqueue(customer)
+            failures[customer]()
+
+        with mock.patch.object(tasks.export, "delay", enqueue_and_fail):
+            for customer in failures:
+                with self.subTest(customer):
+                    tasks.request_export(customer)
+        connection.rollback()
+        self.worker()
+        for customer in failures:
+            self.until_recorded("done", customer)
 
     def test_tasks_survive_an_unavailable_store(self):
         tasks = self.service()
