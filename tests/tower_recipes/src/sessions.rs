@@ -97,6 +97,21 @@ async fn disconnect_commits_the_order_and_empties_the_cart() {
 }
 
 #[tokio::test]
+async fn order_that_outlasts_its_client_does_not_undo_a_logout() {
+    let (shop, ada) = open().await;
+    let first = slow_order(&shop, &ada).await;
+    first.abort();
+    assert!(first.await.unwrap_err().is_cancelled());
+    let (_, id) = ada.cookie.split_once('=').unwrap();
+    shop.sessions.delete(&id.parse().unwrap()).await.unwrap();
+    shop.bank.resume();
+    let ada_again = Customer::log_in(&ada.app, ADA).await;
+    assert_eq!(status(ada_again.order("k")).await, 201);
+    assert_eq!(charges_and_orders(&shop), (1, 1));
+    assert_eq!(status(ada.send(Request::get("/cart"))).await, 401);
+}
+
+#[tokio::test]
 async fn slow_order_finishes_after_the_usual_timeout() {
     let (shop, ada) = open().await;
     let first = slow_order(&shop, &ada).await;

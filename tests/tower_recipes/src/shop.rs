@@ -33,7 +33,8 @@ pub struct Shop {
 pub fn router(shop: &Arc<Shop>) -> Router {
     let keys = keys().unwrap();
     let transaction = from_fn_with_state(Arc::clone(shop), transaction);
-    let sessions = SessionManagerLayer::new(shop.sessions.clone());
+    let session_store = shop.sessions.clone();
+    let sessions = SessionManagerLayer::new(session_store.clone());
     let check_api_token = from_fn_with_state(Arc::clone(shop), check_api_token);
     let app = include!(concat!(env!("OUT_DIR"), "/app.rs"));
     app.with_state(Arc::clone(shop))
