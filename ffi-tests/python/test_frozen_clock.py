@@ -11,7 +11,7 @@ import pytest
 from client_cases import Httpx, Requests, Server
 from freezegun import freeze_time
 
-from onceflight import Table, Timeout, dedupe
+from onceflight import Table, Timeout, dedupe, wsgi
 from onceflight._once.scheduler import scheduler
 from onceflight.client import Coalesce
 from onceflight.flask import Idempotency, once
@@ -22,6 +22,7 @@ from support import PATIENCE, Thread, python
 KEY = {"Idempotency-Key": "order-7"}
 URL = "https://bank.example/payments"
 MAX_ATTEMPTS = 20
+MAX_EVENTS = 100_000
 
 
 @pytest.fixture(autouse=True)
@@ -99,6 +100,19 @@ def test_a_duplicate_of_a_view_stops_waiting(tmp_path):
         return f"the duplicate got {Thread(post).result().status_code}"
 
     assert post().text == "the duplicate got 409"
+
+
+def test_a_written_stream_ends_after_its_client_has_left():
+    def app(environ, start_response):
+        write = start_response("200 OK", [("Content-Type", "text/event-stream")])
+        for _ in range(MAX_EVENTS):
+            write(b":\n")
+        return []
+
+    served = wsgi.Idempotency(app, "memory:", finish_within=0.001)
+    write_to_closed_socket = mock.Mock(side_effect=BrokenPipeError)
+    with pytest.raises(OSError, match="the client has left"):
+        served({"REQUEST_METHOD": "POST", "HTTP_IDEMPOTENCY_KEY": "order-7"}, lambda *head: write_to_closed_socket)
 
 
 def test_a_background_task_becomes_due():
