@@ -1,7 +1,7 @@
 """The implementation of ``Table`` and ``AsyncTable`` on top of the native table.
 
 Each call passes a ``Grant`` to the native ``begin``. The grant is a reusable object that receives and owns the
-resulting lead or response. If another caller leads, a thread waits in ``Table._wait``, and a task in ``event_pump`` or
+resulting lead or response. If another caller leads, a thread waits in ``thread_waits``, and a task in ``event_pump`` or
 ``trio``. ``begin`` then returns the lead or the response. In ``run``, a leader also calls the function and settles with
 its result. In memory, the library stores only the lead's ID, and ``_objects`` holds the result under that ID. A store
 receives the bytes that ``_records`` writes. ``over_store`` lists the outcome for each caller.

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import threading
 from time import monotonic
-from typing import cast
 
 from ..outcome import Grant, Leader
 from .leader_fields import FOLLOWED
@@ -79,7 +78,8 @@ class FollowedLead:
 def followed_lead(leader: Leader) -> FollowedLead:
     if len(leader) == FOLLOWED:
         leader.append(FollowedLead())  # If two threads append, both use the first entry.
-    return cast(FollowedLead, leader[FOLLOWED])
+    lead: FollowedLead = leader[FOLLOWED]
+    return lead
 
 
 def inherit_waits(grant: Grant, replaced: Leader) -> None:
