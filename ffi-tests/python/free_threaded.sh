@@ -24,8 +24,8 @@ trap 'rm -rf "$venv"' EXIT
     pytest aiosqlite django fastapi flask httpx httpx2 'sqlalchemy[asyncio]'
 
 (($#)) || set -- aio annotations cache copies dedupe default_key durations event_log event_pump fast_arguments fast_path \
-    foreground_generators generators locks nothing_happened process refresh refresh_arguments run run_many sessions \
-    settling sizes snapshots sqlite_wal stale store store_aio table typed_json unshareable_results waits weigher
+    followers foreground_generators generators locks nothing_happened process refresh refresh_arguments run run_many \
+    sessions settling sizes snapshots sqlite_wal stale store store_aio table typed_json unshareable_results waits weigher
 status=0
 for name in "$@"; do
     "$venv/bin/pytest" -q "ffi-tests/python/test_$name.py" || status=1

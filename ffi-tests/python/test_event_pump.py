@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import itertools
 import os
 import sys
 import weakref
@@ -146,6 +147,17 @@ def test_each_event_reaches_its_own_table(run):
         return [int(response.data) for response in await asyncio.gather(*followers)]
 
     assert run(main()) == list(range(TENANTS))
+
+
+def test_tags_may_exceed_a_c_int(run):
+    async def main():
+        table = Table()
+        pump = await table.aio._pump()
+        pump.tags = itertools.count(2**31 - 1)
+        for _ in range(2):
+            await share_with_run(table)
+
+    run(main())
 
 
 def test_a_table_is_freed_while_another_has_a_follower(run):
