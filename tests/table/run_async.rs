@@ -81,6 +81,17 @@ fn the_work_is_polled_once_for_each_wake() {
 }
 
 #[test]
+fn follower_that_moves_to_another_task_is_woken_there() {
+    let table = Table::new();
+    let lead = table.begin("k").lead();
+    let mut call = Box::pin(table.run_async("k", unused()));
+    drop(Task::waiting(&mut call));
+    let mut moved = Task::waiting(call);
+    lead.complete(7).unwrap();
+    assert_eq!(expect_value(&mut moved), (7, Role::Shared));
+}
+
+#[test]
 fn work_is_dropped_with_last_caller() {
     let table = Table::new();
     let (remote, work) = work();

@@ -16,5 +16,6 @@ mod offer;
 mod random;
 mod settle;
 mod shard;
+mod standby;
 mod window;
 mod work;
