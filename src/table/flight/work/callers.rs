@@ -159,9 +159,30 @@ pub(super) fn wake(work: &SharedWork, task_waker: &Arc<TaskWaker>) {
             Poll::Ready(())
         }));
     }
-    // A tokio worker keeps its newest task in a LIFO slot, which other workers cannot steal from.
-    // This task displaces the last check, which would otherwise run before the woken callers, or
-    // not at all if the current task blocks.
+    // The last check would otherwise run before the woken callers, or not at all if the current
+    // task blocks.
+    flush_lifo_slot(&runtime);
+}
+
+/// Wakes all callers after a task has ended.
+pub(super) fn wake_at_end(work: &SharedWork) {
+    let mut state = work.0.lock();
+    let wakers = state.callers.take_all_wakers();
+    let runtime = state.callers.runtime.clone();
+    drop(state);
+    for waker in wakers {
+        catch_panic(|| waker.wake());
+    }
+    // The current task has woken the callers on standby. The last of them would otherwise wait
+    // while that task processes its own result.
+    if let Some(runtime) = runtime {
+        flush_lifo_slot(&runtime);
+    }
+}
+
+/// Lets other workers run the task that this thread has scheduled last. A tokio worker keeps that
+/// task in a LIFO slot, which other workers cannot steal from, until a newer task displaces it.
+fn flush_lifo_slot(runtime: &Runtime) {
     runtime.spawn(async {});
 }
 
