@@ -20,9 +20,11 @@ from bench.suite.workspace import LANG, ROOT, TARGET, Workspace
 
 # These map each required program to its Debian package.
 COMPILERS = {"gcc": "gcc", "g++": "g++", "readelf": "binutils"}
-PROXY_TOOLS = {"nginx": "nginx-light", "wrk": "wrk"}
+WRK = {"wrk": "wrk"}
+TOOLS = {"followers": COMPILERS | WRK, "native": COMPILERS, "proxy": {"nginx": "nginx-light"} | WRK}
 ASIO_HEADER = Path("/usr/include/asio.hpp")
 GO_PATH = Path("/usr/share/gocode")
+PROGRAMS = ["libonceflight.so", "onceflight", "bench", "followers"]
 # Uncommitted changes in these paths alter the measured code.
 SOURCES = ["src", "capi", "include", "python/onceflight", "Cargo.toml", "Cargo.lock"]
 
@@ -31,10 +33,12 @@ def run(workspace: Workspace, names: list[str], lib_dir: Path | None) -> None:
     """Builds what the named parts need, or what all parts need."""
     names = names or list(PARTS)
     rust_parts = [PARTS[name] for name in names if PARTS[name].rust]
-    needs_product = any(not PARTS[name].rust for name in names if name != "footprint")
-    required = (COMPILERS if "native" in names else {}) | (PROXY_TOOLS if "proxy" in names else {})
+    product_parts = {name for name in names if not PARTS[name].rust and name != "footprint"}
+    # The stores take most of the library's build time. Python cannot load a library with only the core.
+    omits_stores = product_parts == {"followers"} and lib_dir is None
+    required = {program: package for name in names for program, package in TOOLS.get(name, {}).items()}
     missing = [package for program, package in required.items() if not shutil.which(program)]
-    if "native" in names and not ASIO_HEADER.exists():
+    if "g++" in required and not ASIO_HEADER.exists():
         missing.append("libasio-dev")
     if missing:
         sys.exit(f"bench: install these packages first: {' '.join(missing)}")
@@ -50,12 +54,17 @@ def run(workspace: Workspace, names: list[str], lib_dir: Path | None) -> None:
     built = workspace.built
     shutil.rmtree(built, ignore_errors=True)
     built.mkdir(parents=True)
-    if rust_parts:
+    examples = (["bench"] if rust_parts else []) + (["followers"] if "followers" in names else [])
+    for example in examples:
         features = ["--features", "stores"] if any(part.needs_servers for part in rust_parts) else []
-        crate = ["--manifest-path", "bench/Cargo.toml", "--example", "bench", *features]
+        crate = ["--manifest-path", "bench/Cargo.toml", "--example", example, *features]
         execute(*cargo, *crate, "--target-dir", workspace.cargo_target)
-        shutil.copy(workspace.cargo_target / profile / "examples" / "bench", built)
-    if needs_product:
+        shutil.copy(workspace.cargo_target / profile / "examples" / example, built)
+    if omits_stores:
+        package = ["--package", "onceflight-c", "--no-default-features", "--features", "http"]
+        execute(*cargo, *package, "--target-dir", workspace.cargo_target / "without-stores")
+        lib_dir = workspace.cargo_target / "without-stores" / profile
+    if product_parts:
         # These are the arguments of `make lib` and `make package`, so that Cargo reuses their results.
         if lib_dir is None:
             execute(*cargo, "--package", "onceflight-c", "--no-default-features", "--features", "full")
@@ -65,19 +74,28 @@ def run(workspace: Workspace, names: list[str], lib_dir: Path | None) -> None:
                 execute(*cargo, "--features", "cli", "--bin", "onceflight")
             shutil.copy((lib_dir or TARGET / profile) / "onceflight", built)
         shutil.copytree(ROOT / "python/onceflight", built / "python/onceflight", ignore=shutil.ignore_patterns("*.pyc"))
+    if "followers" in names:
+        execute("g++", "-std=c++20", LANG / "followers/callers.cpp", "-o", built / "callers", *native_flags(built))
     if "native" in names:
         compile_native(built)
     if "footprint" in names:
         footprint.prepare(built)
-    workspace.manifest.write_text(json.dumps(describe(workspace) | {"parts": " ".join(names)}), encoding="utf-8")
+    workspace.manifest.write_text(
+        json.dumps(describe(workspace, omits_stores) | {"parts": " ".join(names)}), encoding="utf-8"
+    )
+
+
+def native_flags(built: Path) -> list[str]:
+    """Makes the copied library available under its soname, and returns the flags that compile a program with it."""
+    if soname := re.search(r"SONAME.*\[(.+)\]", output_of("readelf", "-d", built / "libonceflight.so")):
+        if not (built / soname[1]).exists():
+            (built / soname[1]).symlink_to("libonceflight.so")
+    return ["-O2", "-Wall", "-Wextra", "-Iinclude", f"-L{built}", "-lonceflight", f"-Wl,-rpath,{built}", "-lpthread"]
 
 
 def compile_native(built: Path) -> None:
     """Compiles each C, C++ and Go program of bench/lang."""
-    if soname := re.search(r"SONAME.*\[(.+)\]", output_of("readelf", "-d", built / "libonceflight.so")):
-        if not (built / soname[1]).exists():
-            (built / soname[1]).symlink_to("libonceflight.so")
-    flags = ["-O2", "-Wall", "-Wextra", "-Iinclude", f"-L{built}", "-lonceflight", f"-Wl,-rpath,{built}", "-lpthread"]
+    flags = native_flags(built)
     for source in LANG.glob("*.c"):
         execute("gcc", "-std=c11", "-D_GNU_SOURCE", source, "-o", built / source.stem, *flags)
     for source in LANG.glob("*.cpp"):
@@ -90,17 +108,18 @@ def compile_native(built: Path) -> None:
         print("bench: skipping Go, which needs the packages golang-go and golang-golang-x-sync-dev", file=sys.stderr)
 
 
-def describe(workspace: Workspace) -> dict[str, str]:
+def describe(workspace: Workspace, omits_stores: bool) -> dict[str, str]:
     """Identifies the build. The results of a part are only combined if their `digest` is equal."""
     built = workspace.built
     digest = hashlib.sha256()
-    programs = [built / name for name in ("libonceflight.so", "onceflight", "bench") if (built / name).exists()]
+    programs = [built / name for name in PROGRAMS if (built / name).exists()]
     for path in sorted([*programs, *built.rglob("*.py"), *built.rglob("*.rs"), *ROOT.glob("include/*.h*")]):
         digest.update(path.read_bytes())
     modified = " with uncommitted changes" if output_of("git", "status", "--porcelain", *SOURCES) else ""
+    features = " (C library with `FEATURES=http`)" if omits_stores else ""
     return {
         "digest": digest.hexdigest()[:16],
-        "commit": output_of("git", "rev-parse", "--short", "HEAD") + modified,
+        "commit": output_of("git", "rev-parse", "--short", "HEAD") + modified + features,
         "rust": output_of("rustc", "--version").split()[1],
         "gcc": output_of("gcc", "-dumpfullversion"),
         "python": output_of(workspace.python, "--version").split()[1],

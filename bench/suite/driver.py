@@ -6,11 +6,12 @@ import signal
 import sys
 from pathlib import Path
 
-from bench.suite import footprint, job, languages, proxy
+from bench.suite import followers, footprint, job, languages, proxy
 from bench.suite.rounds import Recorder
 from bench.suite.workspace import Workspace
 
 PARTS = {
+    "followers": followers.measure,
     "native": languages.native,
     "python": languages.python,
     "arguments": languages.python_arguments,

@@ -28,18 +28,19 @@ class Part(NamedTuple):
     needs_servers: bool = False
 
 
-# A part may also use the time that earlier parts have left. The budgets add up to 56 minutes, so that a slow machine
+# A part may also use the time that earlier parts have left. The budgets add up to 59 minutes, so that a slow machine
 # can repeat its noisy rounds.
 PARTS = {
     "stampede": Part(120, "stampede"),
+    "followers": Part(240),
     "delay": Part(60, "delay"),
     "capacity": Part(60, "memory"),
     "cache": Part(360, "hit-ratio revisits full-miss stale-hit hot-key bursts traces"),
-    "rust": Part(150, "cycle threads replay wake"),
+    "rust": Part(150, "cycle threads replay"),
     "calls": Part(45, "calls"),
     "native": Part(150),
     "growth": Part(240, "growth"),
-    "python": Part(600),
+    "python": Part(540),
     "arguments": Part(60),
     "results": Part(60),
     "footprint": Part(300),

@@ -8,19 +8,17 @@ from __future__ import annotations
 
 import itertools
 import os
-import re
 import resource
 import socket
 import subprocess
 import tempfile
-import time
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
 
 from bench.suite import machine, nginx
 from bench.suite.rounds import Recorder
+from bench.suite.servers import Server, Servers, free_port, run_wrk
 
 CONNECTIONS = 64
 IDLE_CLIENTS = 8000
@@ -56,13 +54,8 @@ WRK_SCRIPT = """
 RUN_NUMBERS = itertools.count(1)
 
 
-class Server(NamedTuple):
-    pid: int
-    port: int
-
-
-class Servers(ExitStack):
-    """Starts servers on loopback, and stops them in reverse order on exit."""
+class Proxies(Servers):
+    """Starts the proxies and their backend."""
 
     def __init__(self, directory: Path, program: Path) -> None:
         super().__init__()
@@ -73,7 +66,7 @@ class Servers(ExitStack):
         directory = self._directory / str(port)
         directory.mkdir()
         block = block.format(port=port, directory=directory, connections=CONNECTIONS, **values)
-        return self._wait_until_listening(nginx.start(directory, block), port)
+        return self.add(nginx.start(directory, block), port)
 
     def onceflight(self, backend: Server, *flags: str) -> Server:
         port = free_port()
@@ -81,16 +74,7 @@ class Servers(ExitStack):
         # A short TTL keeps the stored keys from accumulating over the rounds.
         command = [str(self._program), "proxy", *addresses, "--ttl", "60s", *flags]
         process = subprocess.Popen(command, stdout=subprocess.DEVNULL, env=os.environ | {"RUST_LOG": "error"})
-        return self._wait_until_listening(process, port)
-
-    def _wait_until_listening(self, process: subprocess.Popen[bytes], port: int) -> Server:
-        self.enter_context(process)
-        self.callback(process.terminate)
-        while not is_listening(port):
-            if process.poll() is not None:
-                raise RuntimeError(f"{process.args!r} failed to start")
-            time.sleep(0.01)
-        return Server(process.pid, port)
+        return self.add(process, port)
 
 
 def measure(recorder: Recorder) -> None:
@@ -98,7 +82,7 @@ def measure(recorder: Recorder) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     program = recorder.workspace.built / "onceflight"
     # nginx's cache and the SQLite file are in memory, so that the disk's speed is not measured.
-    with tempfile.TemporaryDirectory(dir="/dev/shm") as name, Servers(Path(name), program) as servers:
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as name, Proxies(Path(name), program) as servers:
         directory = Path(name)
         directory.chmod(0o755)  # nginx's workers may run as another user.
         script = directory / "requests.lua"
@@ -128,16 +112,7 @@ def measure(recorder: Recorder) -> None:
 
 
 def apply_load(script: Path, method: str, seconds: int, proxy: Server) -> tuple[float, float]:
-    """Returns the requests per second, and the proxy's own CPU time per request in microseconds."""
-    load = ["-t1", f"-c{CONNECTIONS}", f"-d{seconds}s", "--timeout", "30s", "-s", str(script)]
-    command = ["wrk", *load, f"http://127.0.0.1:{proxy.port}", "--", method, str(next(RUN_NUMBERS))]
-    before = machine.cpu_seconds(proxy.pid)
-    output = subprocess.check_output(command, text=True)
-    cpu = machine.cpu_seconds(proxy.pid) - before
-    totals = re.search(r"([1-9]\d*) requests in.*Requests/sec:\s*([\d.]+)", output, re.DOTALL)
-    if not totals or "Non-2xx" in output or "Socket errors" in output:
-        raise RuntimeError(f"requests failed:\n{output}")
-    return float(totals[2]), cpu * 1e6 / int(totals[1])
+    return run_wrk(proxy, "/", CONNECTIONS, seconds, "-s", str(script), "--", method, str(next(RUN_NUMBERS)))
 
 
 def idle_memory(proxy: Server, count: int) -> int:
@@ -149,13 +124,3 @@ def idle_memory(proxy: Server, count: int) -> int:
             if not (response := client.recv(4096)).startswith(b"HTTP/1.1 200"):
                 raise RuntimeError(f"client {number} received {response!r}")
         return machine.resident_bytes(proxy.pid)
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
-
-
-def is_listening(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
