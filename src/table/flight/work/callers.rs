@@ -50,8 +50,9 @@ pub(super) struct Callers {
 pub(super) struct Caller {
     /// This is `None` if the caller has not been polled since it was woken.
     waker: Option<Waker>,
-    /// The serial number of the thread that last polled the caller.
-    thread: u32,
+    /// The serial number of the thread that last polled the caller, or `None` if that poll rules
+    /// out standby.
+    thread: Option<u32>,
     /// If this is set, `waker` belongs to a task of the checks' runtime.
     is_on_standby: bool,
 }
@@ -80,7 +81,11 @@ impl Callers {
     pub fn register(&mut self, number: u64, waker: Waker) -> Option<Waker> {
         let caller = self.by_number.get_mut(&number).expect("a share is registered");
         self.on_standby -= usize::from(mem::take(&mut caller.is_on_standby));
-        caller.thread = thread::serial();
+        // A worker can drive a current-thread runtime in `block_in_place`. The tasks of that
+        // runtime then have the same thread and the same kind of waker as the worker's own.
+        let is_eligible = self.runtime.is_some()
+            && Runtime::current().is_none_or(|runtime| !runtime.is_current_thread());
+        caller.thread = is_eligible.then(thread::serial);
         caller.waker.replace(waker)
     }
 
@@ -126,7 +131,7 @@ impl Callers {
         }
         for (_, caller) in self.by_number.range_mut(numbers) {
             if !caller.is_on_standby
-                && caller.thread == worker
+                && caller.thread == Some(worker)
                 && caller.waker.as_ref().map(Waker::vtable) == Some(check_waker.vtable())
             {
                 caller.is_on_standby = true;
