@@ -16,6 +16,6 @@ mod offer;
 mod random;
 mod settle;
 mod shard;
-mod standby;
+mod wakeups;
 mod window;
 mod work;
