@@ -134,8 +134,11 @@ fn file_disk_persists_appends_and_replacements() {
     disk.replace(b"one ").unwrap();
     disk.append(b"two ").unwrap();
     assert_eq!(disk.read().unwrap(), b"one two ");
+    drop(disk);
     let mut disk = FileDisk::open(&directory).unwrap();
     disk.append(b"three").unwrap();
     assert_eq!(disk.read().unwrap(), b"one two three");
+    // Windows may refuse to remove a directory while one of its files is open.
+    drop(disk);
     fs::remove_dir_all(&directory).unwrap();
 }
