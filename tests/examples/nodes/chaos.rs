@@ -231,7 +231,11 @@ impl Faults {
     /// Injects every fault in random order, then restores the network.
     fn round(&mut self, cluster: &mut Cluster) {
         use Fault::{Deafen, Isolate, Kill, KillAll, KillLeader, Nothing, StopLeader};
-        let mut faults = vec![Nothing, Isolate, Deafen, Kill, KillLeader, KillAll, StopLeader];
+        let mut faults = vec![Nothing, Isolate, Deafen, Kill, KillLeader, KillAll];
+        // Only Unix has a signal that suspends a process.
+        if cfg!(unix) {
+            faults.push(StopLeader);
+        }
         while !faults.is_empty() {
             let fault = faults.swap_remove(self.random.index(faults.len()));
             self.set_network_faults(cluster);

@@ -2,7 +2,7 @@
 //! duplicates requests, and drops requests and responses by closing their connection.
 
 use std::io::{self, BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -10,6 +10,7 @@ use std::thread;
 use parking_lot::Mutex;
 use test_support::random::Random;
 
+use super::listener::Listener;
 use super::router::Addresses;
 
 /// The probability of each fault, in percent.
@@ -33,7 +34,7 @@ pub struct Counters {
 }
 
 pub struct ClientProxy {
-    endpoints: Vec<(u64, SocketAddr)>,
+    listeners: Vec<(u64, Listener)>,
     state: Arc<State>,
 }
 
@@ -52,13 +53,13 @@ impl ClientProxy {
             random: Mutex::new(Random(seed)),
             counters: Counters::default(),
         });
-        let endpoints = nodes.iter().map(|&node| (node, open(node, &state))).collect();
-        Self { endpoints, state }
+        let listeners = nodes.iter().map(|&node| (node, open(node, &state))).collect();
+        Self { listeners, state }
     }
 
     /// Returns the address at which clients reach each node.
     pub fn endpoints(&self) -> Vec<(u64, SocketAddr)> {
-        self.endpoints.clone()
+        self.listeners.iter().map(|(node, listener)| (*node, listener.address())).collect()
     }
 
     pub fn set(&self, faults: ClientFaults) {
@@ -70,18 +71,10 @@ impl ClientProxy {
     }
 }
 
-fn open(node: u64, state: &Arc<State>) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("it is bound");
+fn open(node: u64, state: &Arc<State>) -> Listener {
     let state = Arc::clone(state);
-    thread::spawn(move || {
-        for client in listener.incoming().map_while(Result::ok) {
-            let state = Arc::clone(&state);
-            // Any error closes the client's connection, which the client handles by retrying.
-            thread::spawn(move || state.serve(node, client));
-        }
-    });
-    address
+    // Any error closes the client's connection, which the client handles by retrying.
+    Listener::spawn(move |client| _ = state.serve(node, client))
 }
 
 impl State {

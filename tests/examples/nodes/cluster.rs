@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
+use parking_lot::{Condvar, Mutex};
 use test_support::example;
 
 use super::client::{Client, Nodes};
@@ -23,6 +24,12 @@ pub const NODES: [u64; 3] = [1, 2, 3];
 /// Long enough that only a hang can reach it.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
+/// A cluster and its clients use up to about 100 descriptors, and macOS allows 256 by default.
+const MAX_CLUSTERS: usize = 2;
+
+static RUNNING_CLUSTERS: Mutex<usize> = Mutex::new(0);
+static CLUSTER_STOPPED: Condvar = Condvar::new();
+
 pub struct Cluster {
     pub router: Router,
     pub client_proxy: ClientProxy,
@@ -30,6 +37,8 @@ pub struct Cluster {
     processes: BTreeMap<u64, Child>,
     directory: PathBuf,
     flags: Vec<String>,
+    /// This field is last, so that the listeners are dropped before another cluster starts.
+    _permit: Permit,
 }
 
 impl Cluster {
@@ -41,6 +50,7 @@ impl Cluster {
     /// Starts all nodes with the default heartbeat.
     pub fn start(seed: u64, flags: &[&str]) -> Self {
         static RUNS: AtomicU64 = AtomicU64::new(0);
+        let permit = Permit::acquire();
         let run = RUNS.fetch_add(1, Ordering::Relaxed);
         let directory = env::temp_dir().join(format!("onceflight-nodes-{}-{run}", process::id()));
         fs::create_dir_all(&directory).expect("a directory for the nodes");
@@ -52,6 +62,7 @@ impl Cluster {
             processes: BTreeMap::new(),
             directory,
             flags: flags.iter().map(|&flag| flag.into()).collect(),
+            _permit: permit,
         };
         for node in NODES {
             cluster.run(node);
@@ -165,6 +176,25 @@ impl Drop for Cluster {
             }
         }
         let _ = fs::remove_dir_all(&self.directory);
+    }
+}
+
+/// The right to run one of at most [`MAX_CLUSTERS`] clusters.
+struct Permit;
+
+impl Permit {
+    fn acquire() -> Self {
+        let mut running = RUNNING_CLUSTERS.lock();
+        CLUSTER_STOPPED.wait_while(&mut running, |running| *running == MAX_CLUSTERS);
+        *running += 1;
+        Self
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        *RUNNING_CLUSTERS.lock() -= 1;
+        CLUSTER_STOPPED.notify_one();
     }
 }
 

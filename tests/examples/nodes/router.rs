@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::io::{BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use test_support::random::Random;
 
+use super::listener::Listener;
 use super::net::{HELLO, read_frame, write_frame};
 
 /// The probability of each fault in percent, and the maximum delay.
@@ -54,8 +55,8 @@ pub type Addresses = Arc<Mutex<BTreeMap<u64, SocketAddr>>>;
 
 pub struct Router {
     state: Arc<State>,
-    /// The address at which `from` reaches `to`.
-    links: BTreeMap<(u64, u64), SocketAddr>,
+    /// The listener through which `from` reaches `to`.
+    links: BTreeMap<(u64, u64), Listener>,
 }
 
 impl Router {
@@ -65,15 +66,13 @@ impl Router {
         let mut links = BTreeMap::new();
         for &from in nodes {
             for &to in nodes.iter().filter(|to| **to != from) {
-                let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-                links.insert((from, to), listener.local_addr().unwrap());
                 let link = Link {
                     ends: (from, to),
                     state: Arc::clone(&state),
                     addresses: Arc::clone(addresses),
                 };
                 let random = Random(seed ^ (from << 8 | to) << 48);
-                thread::spawn(move || link.serve(&listener, random));
+                links.insert((from, to), link.listen(random));
             }
         }
         Self { state, links }
@@ -81,7 +80,7 @@ impl Router {
 
     /// Returns the address at which `from` reaches `to`, which is stable across restarts.
     pub fn address(&self, from: u64, to: u64) -> SocketAddr {
-        self.links[&(from, to)]
+        self.links[&(from, to)].address()
     }
 
     pub fn set(&self, faults: NetworkFaults) {
@@ -110,17 +109,13 @@ const IDLE_WAIT: Duration = Duration::from_secs(86_400);
 type Delivery = Reverse<(Instant, u64, Vec<u8>)>;
 
 impl Link {
-    fn serve(self, listener: &TcpListener, random: Random) {
+    fn listen(self, random: Random) -> Listener {
         let (sender, deliveries) = mpsc::channel();
-        let generator = Arc::new(Mutex::new((random, 0)));
+        let generator = Mutex::new((random, 0));
         let link = Arc::new(self);
         let deliverer = Arc::clone(&link);
         thread::spawn(move || deliverer.deliver(&deliveries));
-        for stream in listener.incoming().map_while(Result::ok) {
-            let (link, sender, generator) =
-                (Arc::clone(&link), sender.clone(), Arc::clone(&generator));
-            thread::spawn(move || link.read(stream, &sender, &generator));
-        }
+        Listener::spawn(move |stream| link.read(stream, &sender, &generator))
     }
 
     /// Reads frames from one connection until it closes.

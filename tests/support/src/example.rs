@@ -26,7 +26,7 @@ macro_rules! example {
 pub fn build(name: &str, features: &[&str]) -> PathBuf {
     let tests = env::current_exe().expect("this program");
     let profile = tests.ancestors().nth(2).expect("target/PROFILE/deps/TESTS");
-    let program = profile.join("examples").join(name);
+    let program = profile.join("examples").join(name).with_extension(env::consts::EXE_EXTENSION);
     if !is_current(&program) {
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["build", "--quiet", "--example", name, "--features", &features.join(",")]);
