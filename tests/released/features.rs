@@ -1,6 +1,7 @@
 //! Every released Cargo feature exists, and still enables the features that it enabled.
 
 use std::collections::BTreeSet;
+use std::io::{self, Write};
 use std::process::Command;
 
 use serde_json::Value;
@@ -30,6 +31,10 @@ const RELEASED: [(&str, &[&str]); 20] = [
 
 #[test]
 fn every_feature_keeps_its_implied_features() {
+    // A test that was cross-compiled for Wine cannot read the output of the host's Cargo.
+    if cfg!(windows) && env!("CARGO").starts_with('/') {
+        return writeln!(io::stderr(), "features SKIPPED: Cargo is not a Windows program").unwrap();
+    }
     let mut command = Command::new(env!("CARGO"));
     command.args(["metadata", "--no-deps", "--offline", "--format-version=1"]);
     let output = command.current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("cargo starts");
