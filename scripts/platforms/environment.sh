@@ -64,6 +64,23 @@ make_repository() {
         "${git[@]}" init -q -b main && "${git[@]}" add -A && "${git[@]}" commit -q -m test
 }
 
+# clone_as_on_windows DIRECTORY clones the working tree with the defaults of Git for Windows. It fails if they change a
+# file, because a script with CRLF runs neither in WSL nor in a container.
+clone_as_on_windows() {
+    make_repository && rm -rf "$1" &&
+        git clone -q -c core.autocrlf=true -c core.symlinks=false "file://$work/repository" "$1" &&
+        diff --recursive --brief --exclude .git "$work/repository" "$1"
+}
+
+# run_readme_commands runs the README's code block that has `cargo test`, in a new clone. The clone is kept, so that a
+# failed test can be repeated there.
+run_readme_commands() {
+    local commands clone=$CARGO_TARGET_DIR/clone
+    commands=$(awk -v RS='```' 'sub(/^sh\n/, "") && /\ncargo test/ { print; exit }' README.md)
+    [[ $commands ]] || { echo "README.md has no code block with cargo test" && return 1; }
+    clone_as_on_windows "$clone" && env --chdir "$clone" bash -exc "$commands"
+}
+
 # cmake_fetches CMAKE_OPTION... builds a project that fetches onceflight in $work/fetch, and installs onceflight into
 # $work/cmake.
 cmake_fetches() {

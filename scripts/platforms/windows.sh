@@ -18,6 +18,8 @@ rejects_the_command() {
     ! cargo build --locked --release --features cli --bin onceflight 2>"$work/errors" && grep 'runs only on Unix' "$work/errors"
 }
 
+step_readme() { run_readme_commands; }
+
 step_rust() {
     cargo test "${rust_options[@]}" --test table &&
         cargo test --locked --release --features sqlite --test store sqlite_transactions:: &&
@@ -85,7 +87,7 @@ step_cmake() {
 # Rust for Windows needs Microsoft's linker, and there is no git for Wine. The wheel is therefore built from a clone of
 # the repository, around the cross-built DLL.
 pip_builds_wheel() {
-    build_library && make_repository && git clone -q -c core.symlinks=false "file://$work/repository" "$work/clone" &&
+    build_library && clone_as_on_windows "$work/clone" &&
         wine "$python" -m pip wheel --no-index --no-build-isolation --wheel-dir "Z:$work/wheels" "Z:$work/clone/python" &&
         wine "$python" -m pip install --no-index --target "Z:$work/site" "Z:$(ls "$work"/wheels/*-win_amd64.whl)" &&
         cmp LICENSE-MIT "$(find "$work/site" -name LICENSE-MIT)" && cmp LICENSE-APACHE "$(find "$work/site" -name LICENSE-APACHE)"
@@ -96,4 +98,4 @@ step_pip() {
     ONCEFLIGHT_LIBRARY='' PYTHONPATH=Z:$work/site check "the wheel runs the README's program" runs_readme_program wine "$python"
 }
 
-run_steps "rust c python contract stores cmake pip" "$@"
+run_steps "readme rust c python contract stores cmake pip" "$@"
