@@ -26,10 +26,9 @@ type Outcome = onceflight::Outcome<u32>;
 const _: [u8; 16] = Fingerprint::PUBLIC_KEY;
 
 /// Every type that can be a key or a value still is.
-fn keys_and_values<T: Eq + Send + Sync + 'static>()
-where
-    T: Key + Value,
-{
+fn keys_and_values<K: Eq + Send + Sync + 'static, V: Send + Sync + 'static>() {
+    fn require_bounds<K: Key, V: Value>() {}
+    require_bounds::<K, V>();
 }
 
 const _: fn(&Error) -> ErrorKind = Error::kind;
