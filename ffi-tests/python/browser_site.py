@@ -49,7 +49,7 @@ def page(text, field):
 def login():
     if request.method == "POST":
         login_user(User(request.form["name"]))
-        session.permanent = True
+        session.permanent = "remember" in request.args
         session["cart"] = "a lamp"
         return redirect("/")
     return page("Who are you?", "name")

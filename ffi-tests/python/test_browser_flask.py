@@ -32,11 +32,12 @@ class Customers(SlowBank, ProcessCase):
         self.proxy = Proxy(port)
         self.addCleanup(self.proxy.close)
         self.url = f"http://127.0.0.1:{self.proxy.port}"
+        self.login_path = "/login"
         self.browser = chromium.Browser()
         self.addCleanup(self.browser.close)
 
     def log_in(self, name):
-        self.browser.open(f"{self.url}/login", "Who are you?")
+        self.browser.open(self.url + self.login_path, "Who are you?")
         self.browser.fill(name=name)
         self.browser.click()
         self.browser.until(f"Hello {name}")
@@ -62,6 +63,7 @@ class Customers(SlowBank, ProcessCase):
         self.assert_charged("ada")
 
     def test_the_paid_cart_is_empty_after_the_waiting_page(self):
+        self.login_path = "/login?remember"  # Flask renews a permanent session with each response.
         self.double_click("4242")
         self.assertIn("Your cart holds nothing", self.browser.until(self.receipt))
         self.assert_charged("ada")
