@@ -233,12 +233,11 @@ fn the_guide_has_the_dependencies_of_the_example() {
     let (_, crates) = guide.split_once("```toml\n[dependencies]\n").unwrap();
     for line in crates.lines().take_while(|line| !line.starts_with("```")) {
         let (name, spec) = line.split_once(" = ").unwrap();
-        let Some(version) =
-            spec.split('"').find(|it| it.starts_with(|it: char| it.is_ascii_digit()))
-        else {
-            assert_eq!(name, "onceflight");
+        if name == "onceflight" {
             continue;
-        };
+        }
+        let is_version = |text: &&str| text.starts_with(|first: char| first.is_ascii_digit());
+        let version = spec.split('"').find(is_version).expect("each crate should have a version");
         let ours = manifest.lines().any(|line| {
             line.starts_with(&format!("{name} = ")) && line.contains(&format!("\"{version}"))
         });
