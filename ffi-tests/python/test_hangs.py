@@ -56,7 +56,7 @@ class Work:
 
 
 class Hangs:
-    """A mixin for a TestCase that collects the log, and lowers its threshold."""
+    """A mixin for a TestCase that collects the log."""
 
     def run(self, result=None):
         self.watch_log()  # This is not in `setUp`, which `on_every_store` replaces.
@@ -68,7 +68,6 @@ class Hangs:
         handler.emit = lambda record: self.messages.append(record.getMessage())
         logging.getLogger("onceflight").addHandler(handler)
         self.addCleanup(logging.getLogger("onceflight").removeHandler, handler)
-        self.patch(waits, LOG_AFTER=LOG_AFTER)
 
     def patch(self, module, **values):
         patch = mock.patch.multiple(module, **values)
@@ -100,9 +99,14 @@ class Hangs:
         return results
 
     def assert_logged_once(self, call, ending, errors=(Timeout,)):
-        """Calls until the key is logged, and then for longer than the threshold. No call may succeed."""
+        """Calls until the key is logged, and then for longer than the threshold. No call may succeed.
+
+        The threshold is low only during these calls, because the leader's own claim can exceed it on a slow store.
+        """
+        self.messages.clear()
         later_calls = itertools.count()
-        results = self.crowd(call, lambda _: self.logged and next(later_calls) > 2.5 * LOG_AFTER / BRIEF, errors)
+        with mock.patch.object(waits, "LOG_AFTER", LOG_AFTER):
+            results = self.crowd(call, lambda _: self.logged and next(later_calls) > 2.5 * LOG_AFTER / BRIEF, errors)
         self.assertEqual(results, [])
         self.assertEqual(len(self.logged), 1, self.logged)
         self.assertRegex(self.logged[0], f"{ending}$")
@@ -178,7 +182,6 @@ class Cases(Hangs):
             table, key, work = self.table(), self.key(), Work(self)
             self.loop_thread()(table.aio.run(key, work.in_task))
             work.has_started.wait(PATIENCE)
-            self.messages.clear()
 
             def call():
                 return table.aio.run(key, work.in_task, **options)
@@ -206,7 +209,6 @@ class Cases(Hangs):
             work = Work(self)
             words = self.stream(table, work, timeout=BRIEF, background=background)
             self.hang(work, lambda: self.crowd(lambda: list(words()), lambda _: work.has_started.is_set()))
-            self.messages.clear()
             self.assert_logged_once(lambda: list(words()), self.advice)
             self.assertEqual(work.calls, 1)
 
@@ -495,7 +497,6 @@ class Stores(Sqlite, Cases, unittest.TestCase):
         for name, call in calls.items():
             table, key = self.table(), self.key()
             stream = dedupe(table, key=lambda: key, scope="", timeout=BRIEF)(words)
-            self.messages.clear()
             with self.subTest(name), self.table().begin(key):
                 self.assert_logged_once(call, "another process leads.*set max_lead")
 
@@ -627,7 +628,6 @@ class Middleware(Hangs, Sqlite, unittest.TestCase):
         work = Work(self)
         post = make_client(work, url, **options)
         self.hang(work, lambda: self.crowd(post, lambda _: work.has_started.is_set()))
-        self.messages.clear()
         return work, post
 
     def test_hung_request_is_logged_and_keeps_its_key(self):
