@@ -129,6 +129,26 @@ fn limit_for_reads_disconnects_no_reader_of_a_stream() {
 }
 
 #[test]
+fn limit_for_reads_disconnects_no_reader_of_a_public_page() {
+    const PAGE_LEN: usize = STALLED_LEN + CLIP_LEN;
+    let mut identity = Identity::default();
+    identity.public("/a");
+    run(async {
+        let mut setup = Setup::new(|layer| layer.memory(Memory::new(LIMIT)).identity(identity));
+        let readers = send_identical(&mut setup, 2).await;
+        let source = setup.calls.next().await.stream(&[]);
+        source.send("x".repeat(STALLED_LEN));
+        source.send(clip());
+        drop(source);
+        let page = "x".repeat(PAGE_LEN);
+        tokio::spawn(async move { setup.calls.next().await.respond(200, &[], page) });
+        for reader in readers {
+            assert_eq!(read(reader).await.text.len(), PAGE_LEN);
+        }
+    });
+}
+
+#[test]
 fn limit_for_reads_repeats_no_coalesced_write() {
     let mut identity = Identity::default();
     identity.coalesce([Method::POST]);

@@ -25,7 +25,7 @@ use super::sharing::{PublicPage, private_reason};
 use crate::http::headers::is_type;
 use crate::layers::background::{sleep, with_cancellation};
 use crate::layers::body::{Collected, read_limited};
-use crate::layers::memory::Reservation;
+use crate::layers::memory::Memory;
 use crate::layers::{Body, HttpBody};
 
 /// Timeout for reading a page if `patience` isn't set. A page may never end.
@@ -101,7 +101,8 @@ pub(super) fn restrict_encoding(request: &mut HeaderMap) {
 pub(super) async fn read_public<R: HttpBody>(
     response: Response<R>,
     max_len: usize,
-    mut reservation: Reservation,
+    memory: Memory,
+    is_read: bool,
 ) -> Response<Body<R>> {
     let (mut head, body) = response.into_parts();
     head.extensions.remove::<PublicPage>();
@@ -110,6 +111,12 @@ pub(super) async fn read_public<R: HttpBody>(
     if private_reason(&head).is_some() {
         return Response::from_parts(head, Body::passed(body));
     }
+    // A page of unknown length keeps the higher limit. If only a part of it fitted, it would be
+    // shared as a stream, which counts that part twice and may disconnect readers.
+    let mut reservation = match body.size_hint().exact() {
+        Some(_) => memory.reservation_for_response(is_read),
+        None => memory.reservation(),
+    };
     let collected = read_limited(body, max_len, &mut reservation, |_| {}).await;
     if let Collected::Whole(bytes, _) = &collected
         && let Some(page) = search(headers, bytes, max_len)
