@@ -3,6 +3,7 @@
 use crate::harness::Site;
 
 const RUN: &str = "$PROGRAM run --store-file onceflight.store echo done";
+const OLD_URL: &str = "postgres://shop:sesame@127.0.0.1/old";
 
 /// Returns a site without `ONCEFLIGHT_STORE`, and the URL of a server.
 fn site_and_url(server: &str) -> (Site, String) {
@@ -22,7 +23,7 @@ fn assert_rejected(site: &Site, line: &str, code: i32) {
 fn second_url_is_rejected_without_its_password() {
     let (site, url) = site_and_url("POSTGRES");
     for second in [url.replace('@', ":sesame@"), "postgres:///shop?password=sesame".into()] {
-        for separator in ["\n", "\r\n", "\n# ", "\n#OLD=", " ", ","] {
+        for separator in ["\n", "\r\n", " ", ","] {
             site.write("onceflight.store", &format!("{url}{separator}{second}\n"));
             assert_rejected(&site, RUN, 125);
         }
@@ -54,4 +55,26 @@ fn redis_ignores_a_url_in_a_comment() {
     let (site, url) = site_and_url("REDIS");
     site.write("onceflight.store", &format!("{url}\n# {}\n", url.replace("//", "//:sesame@")));
     site.shell(RUN).assert_exit(0, "done\n").assert_no_stderr();
+}
+
+#[test]
+fn sql_stores_ignore_a_url_in_a_comment() {
+    for (server, query) in
+        [("POSTGRES", ""), ("POSTGRES", "?application_name=jobs"), ("MYSQL", "?charset=utf8mb4")]
+    {
+        let (site, url) = site_and_url(server);
+        for comment in ["\n# ", "\r\n#OLD=", " # "] {
+            site.write("onceflight.store", &format!("{url}{query}{comment}{OLD_URL}\n"));
+            site.shell(RUN).assert_exit(0, "done\n").assert_no_stderr();
+        }
+    }
+}
+
+#[test]
+fn comment_hides_no_url_that_precedes_it() {
+    let (site, url) = site_and_url("POSTGRES");
+    for start in [format!("{url}\n"), "# ".into()] {
+        site.write("onceflight.store", &format!("{start}{OLD_URL}\n# {OLD_URL}\n"));
+        assert_rejected(&site, RUN, 125);
+    }
 }
