@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import gzip
+import itertools
 import queue
 import random
 import sys
@@ -18,6 +19,8 @@ from httpx_library import httpx, once_httpx
 
 from onceflight.client import Coalesce, Options, alone, wish
 from onceflight.requests import Adapter
+
+from support import until_waiting
 
 PATIENCE = 60
 
@@ -207,6 +210,61 @@ class Case:
         if isinstance(client, Requests):
             return client.session.get_adapter("http://").coalesce
         return client.client._transport.coalesce
+
+
+class Duplicates(unittest.TestCase):
+    """Tests which requests reach the server. These rules are the same for every HTTP library."""
+
+    def client(self, respond, **options):
+        transport = httpx.MockTransport(respond)
+        client = once_httpx.Client(
+            coalesce=Coalesce(**options), transport=transport, base_url="http://127.0.0.1", timeout=PATIENCE
+        )
+        self.addCleanup(client.close)
+        return client
+
+    def caching_client(self, **options):
+        """Returns a client whose server numbers its responses."""
+        numbers = itertools.count(1)
+        return self.client(lambda request: httpx.Response(200, json=next(numbers)), ttl=3600, **options)
+
+    def sent_after_a_timeout(self, method, path, **arguments):
+        """Returns the number of requests that are sent if the leader times out while a follower is waiting."""
+        sent = []
+
+        def time_out(request):
+            sent.append(request)
+            if len(sent) == 1:
+                until_waiting(client.coalesce.table, 1)
+            raise httpx.ReadTimeout("no response")
+
+        client = self.client(time_out)
+        with ThreadPoolExecutor(2) as pool:
+            for future in [pool.submit(client.request, method, path, **arguments) for _ in range(2)]:
+                self.assertRaises(httpx.ReadTimeout, future.result)
+        return len(sent)
+
+    def test_follower_resends_only_idempotent_methods_after_a_timeout(self):
+        expected = {"GET": 2, "PUT": 2, "POST": 1, "PATCH": 1}
+        self.assertEqual({method: self.sent_after_a_timeout(method, "/") for method in expected}, expected)
+
+    def test_graphql_mutation_after_a_query_is_not_resent(self):
+        query = {"query": "query Cart { total }"}
+        mutation = {"query": "query Cart { total } mutation Pay { pay }", "operationName": "Pay"}
+        sent = [self.sent_after_a_timeout("POST", "/graphql", json=body) for body in (query, mutation)]
+        self.assertEqual(sent, [2, 1])
+
+    def test_credentials_cannot_be_ignored(self):
+        for header, expected in ("X-Nonce", [1, 1]), ("Authorization", [1, 2]), ("Cookie", [1, 2]):
+            client = self.caching_client(ignore_headers=[header])
+            numbers = [client.get("/", headers={header: user}).json() for user in ("ada", "bob")]
+            self.assertEqual(numbers, expected, header)
+
+    def test_explicit_key_applies_to_each_url_separately(self):
+        client = self.caching_client()
+        with wish(key="order 7"):
+            numbers = [client.get(path).json() for path in ("/invoice", "/receipt") * 2]
+        self.assertEqual(numbers, [1, 2, 1, 2])
 
 
 class Clients(Case):

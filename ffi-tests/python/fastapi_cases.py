@@ -184,6 +184,20 @@ class WeakIdentities(once_cases.WeakIdentities, Site):
         replies = [self.pay("/named", headers={"Authorization": token}) for token in ("one", "another", "one")]
         self.assertEqual([reply.status for reply in replies], [200, 409, 200])
 
+    def test_an_id_of_zero_identifies_a_user_after_a_new_login(self):
+        def current_user():
+            return {"id": 0, "name": "Ada"}
+
+        @self.app.post("/numbered")
+        @once
+        def numbered(
+            session: Annotated[Session, Depends(self.get_session)], user: Annotated[dict, Depends(current_user)]
+        ):
+            return "receipt"
+
+        replies = [self.pay("/numbered", headers={"Authorization": token}) for token in ("old", "new")]
+        self.assertEqual([reply.headers.get("Idempotent-Replayed") for reply in replies], [None, "true"])
+
 
 class Endpoints(Case):
     options = {"wait": 60}  # On a loaded machine, a retry may wait longer than the default allows.

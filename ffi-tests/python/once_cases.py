@@ -107,6 +107,17 @@ class Keys(Views):
             texts.append(self.pay(path).text)
         self.assertEqual(texts, ["tea 1", "tea 2", "tea 3", "tea 4"] * 2)
 
+    def test_a_key_is_rejected_with_another_query(self):
+        path = self.serve(self.order)
+        statuses = [self.pay(f"{path}?amount={amount}").status for amount in (5, 5, 500)]
+        self.assertEqual((statuses, self.charged), ([200, 200, 422], ["tea"]))
+
+    def test_every_value_of_a_repeated_field_is_compared(self):
+        path = self.serve(self.order)
+        choices = ["1", "2", "9"], ["1", "2", "9"], ["1", "3", "9"]
+        statuses = [self.pay(path, file=b"ticket", seat=seats).status for seats in choices]
+        self.assertEqual((statuses, self.charged), ([200, 200, 422], ["ticket"]))
+
     def test_uploads_are_compared_by_content(self):
         path = self.serve(self.order)
         first, again, other = (self.pay(path, file=file) for file in (b"one", b"one", b"two"))

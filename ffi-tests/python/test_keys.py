@@ -281,6 +281,16 @@ class Equality(TestCase):
             with self.subTest(one):
                 self.assertEqual(to_name(one), to_name(other))
 
+    def test_a_decimal_keeps_its_sign(self):
+        self.assertNotEqual(to_name(Decimal("9.90")), to_name(Decimal("-9.90")))
+
+    def test_equal_sets_are_one_key_in_any_order(self):
+        # These numbers collide in a small hash table, so their order depends on which is inserted first.
+        numbers = [0, 1024]
+        one, other = set(numbers), set(reversed(numbers))
+        self.assertNotEqual(list(one), list(other))
+        self.assertEqual(to_name(one), to_name(other))
+
     def test_dicts_of_earlier_releases_keep_their_bytes(self):
         for key in (OrderedDict(b=None, a="x"), defaultdict(list, a="x", b=None)):
             self.assertEqual(to_name(key), b"\xffdict:13:\xfftuple:1:a1:x17:\xfftuple:1:b5:\xffNone")

@@ -140,6 +140,13 @@ class Lifecycle(Sqlite, unittest.TestCase):
         self.assertEqual(self.begin(key, guest=guest).early_response.body, b"paid")
         self.assertEqual(self.problem(key, user=None, guest=guest), "carried-out")
 
+    def test_a_leaked_guest_key_discloses_nothing_to_another_guest(self):
+        guest = uuid.uuid4().hex
+        key = re.search('value="(.+?)"', hidden_field(guest))[1]
+        self.begin(key, user=None, guest=guest).settle(PAID)
+        self.assertEqual(self.begin(key, user=None, guest=guest).early_response.body, b"paid")
+        self.assertEqual(self.problem(key, user=None, guest=uuid.uuid4().hex), "carried-out")
+
     def test_a_missing_user_is_logged_once(self):
         self.options = Options(wait=0)
         with self.assertLogs("onceflight") as logged:

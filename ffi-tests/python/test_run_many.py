@@ -83,6 +83,12 @@ class Cases:
         self.assertIsNot(one, other)
         self.assertEqual((table.stats().in_flight, table.stats().stale), (0, 0))
 
+    def test_a_repeated_key_with_another_fingerprint_is_rejected(self: Any) -> None:
+        table = self.open()
+        first, other = table.run_many(["a", "a"], doubled, fingerprints=["tea", "milk"], return_exceptions=True)
+        self.assertEqual(first, "aa")
+        self.assertIsInstance(other, onceflight.Mismatch)
+
     def test_wrong_results_are_rejected_and_not_cached(self: Any) -> None:
         table = self.open(completed_ttl=3600)
         wrong: list[tuple[Any, type[Exception], str]] = [
