@@ -6,7 +6,7 @@
     BASE=HEAD~1 python3 tests/mutations             those whose patched file, test file or own text differs from HEAD~1
 
 A mutation test fails if part of its patch changes nothing, if the mutated library doesn't compile, or if the named test
-passes, hangs, or fails for an unrelated reason.
+is missing, is skipped, passes, hangs, or fails for an unrelated reason.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
-from mutants import COPY, ROOT, TARGET, Changes, MutationError, build_alone, build_together, patch
+from mutants import COPY, ROOT, TOOLS, Changes, MutationError, build_alone, build_together, patch, working_directory
 from selection import SUITES, Mutation, select
 
 # Many mutations make a test wait until its timeout, so more tests run at once than there are cores.
 CONCURRENCY = 8
 
 
-def check(mutation: Mutation, program: str) -> None:
+def check(mutation: Mutation, files: dict[str, str], program: str) -> None:
     """Runs the test, which must fail."""
     suite = SUITES[mutation.suite]
     environment = os.environ | {"ONCEFLIGHT_MUTATION": mutation.name, "RUST_BACKTRACE": "0"}
@@ -36,8 +36,8 @@ def check(mutation: Mutation, program: str) -> None:
     command = [program, "--exact", mutation.test]
     if mutation.suite == "http":
         command = ["python3", "tests/http/conformance", mutation.test, "--", program]
-    if mutation.suite == "python":
-        command = [str(TARGET / "tools/bin/pytest"), "-q", f"ffi-tests/python/{mutation.test}"]
+    if mutation.suite in {"python", "package"}:
+        command = [str(TOOLS / "pytest"), "-q", f"ffi-tests/python/{mutation.test}"]
         environment["ONCEFLIGHT_LIBRARY"] = program
     if mutation.suite == "store":
         # Each mutation gets a new schema, because the first store to open creates the claim function there.
@@ -45,12 +45,14 @@ def check(mutation: Mutation, program: str) -> None:
         schema = f"mutation_{uuid.uuid4().hex}"
         subprocess.run(["psql", "-q", url, "-c", f"CREATE SCHEMA {schema}"], stderr=subprocess.DEVNULL, check=True)
         environment["ONCEFLIGHT_TEST_POSTGRES"] = f"{url}?options=-csearch_path%3D{schema}"
-    done = subprocess.run(["timeout", "1800", *command], cwd=COPY, env=environment, capture_output=True, check=False)
+    command = ["timeout", "1800", *command]
+    with working_directory(files) as directory:
+        done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, check=False)
     output = f"{(done.stdout + done.stderr).decode(errors='replace')}\nexit code {done.returncode}"
     if done.returncode == 0:
-        raise MutationError(f"{mutation.test} passes", output)
+        raise MutationError(f"{mutation.test} passes or is skipped", output)
     if not re.search(suite.fails, output, re.MULTILINE):
-        raise MutationError(f"{mutation.test} doesn't finish", output)
+        raise MutationError(f"{mutation.test} doesn't start or doesn't finish", output)
     if re.search(suite.errs, output, re.MULTILINE):
         raise MutationError(f"{mutation.test} fails for another reason", output)
     print(f"ok: {mutation.name}: {mutation.test} fails", flush=True)
@@ -88,7 +90,7 @@ def main(arguments: set[str]) -> int:
 
     def is_detected(mutation: Mutation) -> bool:
         with suppress(MutationError):
-            check(mutation, programs[mutation])
+            check(mutation, changes[mutation], programs[mutation])
             return True
         return False
 
@@ -99,7 +101,7 @@ def main(arguments: set[str]) -> int:
     for mutation in sorted(changes, key=lambda it: it not in programs):
         if not detected.get(mutation):
             with reported(mutation):
-                check(mutation, programs.get(mutation) or build_alone(mutation, changes[mutation]))
+                check(mutation, changes[mutation], programs.get(mutation) or build_alone(mutation, changes[mutation]))
     print(f"{len(selected) - len(failed)} passed, {len(failed)} failed")
     return 1 if failed else 0
 

@@ -2,6 +2,8 @@
 
 Most mutations share one build. Each function that they change gets one body per mutation, and ONCEFLIGHT_MUTATION
 selects the body at run time. A mutation that changes anything outside function bodies needs its own build.
+
+A mutation of the Python package leaves the shared build unchanged. Its test runs in a private copy of the source.
 """
 
 from __future__ import annotations
@@ -12,6 +14,9 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from selection import SUITES, Mutation, git
@@ -19,6 +24,7 @@ from selection import SUITES, Mutation, git
 ROOT = Path(__file__).resolve().parent.parent.parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 COPY = TARGET / "mutations/source"
+TOOLS = TARGET / "tools/bin"
 Changes = dict[Mutation, dict[str, str]]  # The new contents of the files that each mutation changes.
 
 
@@ -54,8 +60,10 @@ def patch(mutation: Mutation) -> dict[str, str]:
         if done.returncode:
             raise MutationError(f"a part of this patch no longer applies to {file}", perl)
         files[file] = done.stdout
+        if file.endswith(".py"):
+            check_python(done.stdout)
     # A mutated SQL or Lua file is saved under a new name, and the Rust function that includes it is mutated instead.
-    for file in [file for file in files if not file.endswith(".rs")]:
+    for file in [file for file in files if not file.endswith((".rs", ".py"))]:
         files[f"{file}.{mutation.name}"] = files.pop(file)
         included = False
         for source in (ROOT / "src").rglob("*.rs"):
@@ -74,6 +82,14 @@ def patch(mutation: Mutation) -> dict[str, str]:
         if not included:
             raise MutationError(f"no source includes {file}", "")
     return files
+
+
+def check_python(text: str) -> None:
+    """Rejects syntax errors and undefined names, which a web framework could hide behind a status of 500."""
+    command = [str(TOOLS / "ruff"), "check", "--isolated", "--select=F821", "-"]
+    done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise MutationError("the mutated module has a syntax error or an undefined name", done.stdout + done.stderr)
 
 
 # As rustfmt writes a function, the line that ends the body has the indentation of the first line.
@@ -97,7 +113,8 @@ def join(changes: Changes) -> tuple[dict[str, str], Changes]:
     files: dict[str, str] = {}
     joined: Changes = {}
     together: dict[str, list[str]] = {}
-    for mutation, changed in changes.items():
+    for mutation, patched in changes.items():
+        changed = {file: text for file, text in patched.items() if not file.endswith(".py")}
         original = {file: split((ROOT / file).read_text()) for file in changed if (ROOT / file).exists()}
         mutated = {file: split(changed[file]) for file in original}
         if any(mutated[file][::2] != parts[::2] for file, parts in original.items()):
@@ -114,12 +131,12 @@ def join(changes: Changes) -> tuple[dict[str, str], Changes]:
     return files | {file: "".join(parts) for file, parts in together.items()}, joined
 
 
-def write(files: dict[str, str]) -> None:
+def write(files: dict[str, str], copy: Path = COPY) -> None:
     """Updates the copy to the source plus these files. Unchanged files aren't rewritten, which avoids a rebuild."""
     sources = git(ROOT, "ls-files", "--cached", "--others", "--exclude-standard")
-    wanted = {COPY / file: (ROOT / file).read_bytes() for file in sources if (ROOT / file).is_file()}
-    wanted |= {COPY / file: text.encode() for file, text in files.items()}
-    for path in COPY.rglob("*"):
+    wanted = {copy / file: (ROOT / file).read_bytes() for file in sources if (ROOT / file).is_file()}
+    wanted |= {copy / file: text.encode() for file, text in files.items()}
+    for path in copy.rglob("*"):
         if path.is_file() and path not in wanted:
             path.unlink()
     for path, content in wanted.items():
@@ -129,7 +146,21 @@ def write(files: dict[str, str]) -> None:
     # The tests run the copy's scripts, for example to start a server.
     for file in sources:
         if (ROOT / file).is_file():
-            shutil.copymode(ROOT / file, COPY / file)
+            shutil.copymode(ROOT / file, copy / file)
+
+
+@contextmanager
+def working_directory(files: dict[str, str]) -> Iterator[Path]:
+    """Yields the copy in which to test a mutation of these files.
+
+    The Python tests and their subprocesses import the package of their own tree, so the tests are copied too.
+    """
+    if not any(file.endswith(".py") for file in files):
+        yield COPY
+        return
+    with tempfile.TemporaryDirectory(dir=COPY.parent) as directory:
+        write(files, Path(directory))
+        yield Path(directory)
 
 
 def build(mutation: Mutation) -> str:

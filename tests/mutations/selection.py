@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 SERVER_FAILURE = "^the server script failed"
+BROKEN_MODULE = r"\b(Syntax|Indentation|Import|ModuleNotFound|Name|UnboundLocal)Error: \w"
 
 
 @dataclass(frozen=True)
@@ -31,6 +32,7 @@ SUITES = {
     "connections": Suite(),
     "http": Suite("build --all-features --example", r"^FAILED \("),
     "python": Suite("build --all-features --package", r"^\d+ failed"),
+    "package": Suite("build --all-features --package", r"^\d+ failed", BROKEN_MODULE),
     # A mutated statement may no longer run at all, and then a call that should succeed returns a Store error.
     "store": Suite(errs=SERVER_FAILURE + r"|^[^{]*: Error \{ kind: Store,"),
 }
@@ -43,6 +45,11 @@ class Mutation:
     target: str
     test: str
     patches: tuple[tuple[str, str], ...]  # Each pair is a file and its Perl substitutions.
+
+    @property
+    def test_function(self) -> str:
+        """The test's name without its module, its class, or pytest's parameters."""
+        return self.test.partition("[")[0].rpartition("::")[2]
 
 
 def listed(script: str, text: str) -> list[Mutation]:
@@ -78,5 +85,5 @@ def select(root: Path, base: str) -> list[Mutation]:
         for it in mutations
         if it not in before
         or any(file in changed for file, _ in it.patches)
-        or re.search(rf"\b(fn|def) {it.test.rpartition('::')[2]}", tests)
+        or re.search(rf"\b(fn|def) {it.test_function}", tests)
     ]

@@ -16,6 +16,8 @@ FILES = dict.fromkeys([f"tests/mutations/{suite}.sh" for suite in SUITES], "") |
         for verb in renew release; do
             mutation $verb store settles::redis::held src/store/redis/$verb.lua 's/a/b/' src/store/redis/mod.rs 's/a/b/'
         done""",
+    "tests/mutations/package.sh": "mutation ttl c 'test_aio.py::test_ttl[task-plain]' python/aio.py 's/a/b/'",
+    "ffi-tests/python/test_aio.py": "def test_ttl(kind): ...",
     "src/store/redis/mod.rs": "",
     "src/store/redis/renew.lua": "",
     "tests/session/time.rs": "fn back() {}",
@@ -46,7 +48,7 @@ class Selection(unittest.TestCase):
         return {mutation.name for mutation in select(self.root, base)}
 
     def test_selects_all_without_a_base(self):
-        self.assertEqual(self.selected(""), {"time", "rows", "key", "renew", "release"})
+        self.assertEqual(self.selected(""), {"time", "rows", "key", "renew", "release", "ttl"})
 
     def test_selects_mutations_of_a_changed_file(self):
         for file, names in {
@@ -57,6 +59,8 @@ class Selection(unittest.TestCase):
             "tests/session/time.rs": {"time"},
             "tests/http/conformance/test_keys.py": {"key"},
             "tests/http/conformance/test_store.py": set(),
+            "python/aio.py": {"ttl"},
+            "ffi-tests/python/test_aio.py": {"ttl"},
         }.items():
             with self.subTest(file):
                 (self.root / file).parent.mkdir(parents=True, exist_ok=True)
