@@ -71,9 +71,9 @@ fn sql_stores_ignore_a_url_in_a_comment() {
 }
 
 #[test]
-fn comment_hides_no_url_that_precedes_it() {
+fn exactly_one_url_must_be_outside_the_comments() {
     let (site, url) = site_and_url("POSTGRES");
-    for start in [format!("{url}\n"), "# ".into()] {
+    for start in [format!("{url}\n"), format!("{url}\n# The new store:\n"), "# ".into()] {
         site.write("onceflight.store", &format!("{start}{OLD_URL}\n# {OLD_URL}\n"));
         assert_rejected(&site, RUN, 125);
     }
