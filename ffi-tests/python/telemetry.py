@@ -8,10 +8,16 @@ from contextlib import contextmanager
 
 
 class SentryReports:
-    """The envelopes that Sentry would have sent."""
+    """The envelopes and spans that Sentry would have sent."""
 
     def __init__(self):
         self.envelopes = []
+        self.spans = []
+
+    def note_span(self, span, hint):
+        """Records a span when it ends, because Sentry's background thread sends the spans later and in any order."""
+        self.spans.append(span)
+        return span
 
     def errors(self):
         """Returns the exception type or log message, the transaction name and the user ID of each error event."""
@@ -22,8 +28,7 @@ class SentryReports:
 
     def requests(self):
         """Returns the name and status of each root span."""
-        spans = [span for batch in self._payloads("span") for span in batch["items"]]
-        return [(span["name"], span["status"]) for span in spans if span["is_segment"]]
+        return [(span["name"], span["status"]) for span in self.spans if span["is_segment"]]
 
     def _payloads(self, item_type):
         import sentry_sdk
@@ -51,7 +56,13 @@ def sentry(**options):
         def capture_envelope(self, envelope):
             reports.envelopes.append(envelope)
 
-    sentry_sdk.init("http://key@127.0.0.1/1", transport=InMemory, traces_sample_rate=1.0, **options)
+    sentry_sdk.init(
+        "http://key@127.0.0.1/1",
+        transport=InMemory,
+        traces_sample_rate=1.0,
+        before_send_span=reports.note_span,
+        **options,
+    )
     try:
         yield reports
     finally:
