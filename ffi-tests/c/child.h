@@ -2,11 +2,32 @@
 #ifndef CHILD_H
 #define CHILD_H
 
+#include <glob.h>
 #include <sys/wait.h>
 
 #include "support.h"
 
 #define CHILD_HANG_SECONDS (HANG_SECONDS / 5)
+
+/* Returns the number of this process's threads that are not sleeping, including the caller. */
+static inline int running_threads(void)
+{
+    glob_t paths;
+    size_t i;
+    int running = 0;
+    REQUIRE(glob("/proc/self/task/*/stat", 0, NULL, &paths) == 0);
+    for (i = 0; i < paths.gl_pathc; i++) {
+        char state;
+        FILE *file = fopen(paths.gl_pathv[i], "r");
+        if (file == NULL) /* The thread has exited. */
+            continue;
+        if (fscanf(file, "%*d (%*[^)]) %c", &state) == 1 && state != 'S')
+            running++;
+        fclose(file);
+    }
+    globfree(&paths);
+    return running;
+}
 
 /* Runs `child` in a forked process and returns its number of failed checks, or -1 if it crashed. */
 static inline int failures_in_child(void (*child)(void *), void *argument)
@@ -14,6 +35,11 @@ static inline int failures_in_child(void (*child)(void *), void *argument)
     int status = 0;
     pid_t pid;
     fflush(NULL);
+#ifdef __SANITIZE_ADDRESS__
+    /* A running thread may hold a lock of ASan's allocator, which would stay locked in the child. */
+    while (running_threads() > 1)
+        sched_yield();
+#endif
     pid = fork();
     REQUIRE(pid >= 0);
     if (pid == 0) {
@@ -24,6 +50,8 @@ static inline int failures_in_child(void (*child)(void *), void *argument)
         _exit(check_failures > 100 ? 100 : check_failures);
     }
     REQUIRE(waitpid(pid, &status, 0) == pid);
+    if (WIFSIGNALED(status))
+        fprintf(stderr, "the child was terminated by signal %d\n", WTERMSIG(status));
     return WIFEXITED(status) ? WEXITSTATUS(status) : -1;
 }
 
