@@ -35,8 +35,9 @@ static inline int failures_in_child(void (*child)(void *), void *argument)
     int status = 0;
     pid_t pid;
     fflush(NULL);
-#ifdef __SANITIZE_ADDRESS__
-    /* A running thread may hold a lock of ASan's allocator, which would stay locked in the child. */
+#if defined(__SANITIZE_ADDRESS__) && defined(__linux__)
+    /* A running thread may hold a lock of ASan's allocator, which would stay locked in the child. A timer can
+     * still wake a thread between this check and the fork, but that is rare. */
     while (running_threads() > 1)
         sched_yield();
 #endif
