@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 here=$PWD/tests/released
-latest=5436e1c
+latest=c19d0c5
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 python=$target/tools/bin/python
 packages=(--locked --package onceflight --package onceflight-c --all-features)
@@ -18,6 +18,7 @@ declare -A modules=(
     [ccb6520]='program readers'
     [0de1563]='program readers'
     [5436e1c]='program readers rejections'
+    [c19d0c5]='program readers unkept'
 )
 
 # Each release has its own target directory, because its C library would overwrite the current one.
@@ -64,11 +65,11 @@ if [[ ${1:-interface} == interface ]]; then
 fi
 
 if [[ ${1:-data} == data ]]; then
-    for release in ${2:-d6d4f8b 5f91736 182a19c 82f168f 30fc792 181e1ff ccb6520 0de1563 5436e1c}; do
+    for release in ${2:-d6d4f8b 5f91736 182a19c 82f168f 30fc792 181e1ff ccb6520 0de1563 5436e1c c19d0c5}; do
         # shellcheck disable=SC2086 # Each module is a separate word.
         write "$release" ${modules[$release]}
     done
     # The latest release must pass the checks that later versions have to pass.
     use_release $latest
-    scripts/servers.sh run "$python" -m unittest credentials functions locks program readers rejections sessions tables views
+    scripts/servers.sh run "$python" -m unittest credentials functions locks program readers rejections sessions tables unkept views
 fi

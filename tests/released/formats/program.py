@@ -278,6 +278,10 @@ class JobsOf5436e1c(JobsOf82f168f):
     fixture = "5436e1c/jobs"
 
 
+class JobsOfC19d0c5(JobsOf82f168f):
+    fixture = "c19d0c5/jobs"
+
+
 class Orders(Case):
     fixture, has_notes = "5f91736/proxy", True
 
@@ -379,6 +383,10 @@ class OrdersOf0de1563(OrdersOfCcb6520):
 
 class OrdersOf5436e1c(OrdersOfCcb6520):
     fixture = "5436e1c/proxy"
+
+
+class OrdersOfC19d0c5(OrdersOfCcb6520):
+    fixture = "c19d0c5/proxy"
 
 
 class OrdersOfD6d4f8b(Orders):

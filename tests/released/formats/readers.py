@@ -91,3 +91,7 @@ class ReadersOf0de1563(Readers):
 
 class ReadersOf5436e1c(Readers):
     fixture = "5436e1c/readers"
+
+
+class ReadersOfC19d0c5(Readers):
+    fixture = "c19d0c5/readers"
