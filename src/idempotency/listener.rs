@@ -90,7 +90,7 @@ struct Subscriber {
     waker: Option<Arc<dyn Waker>>,
 }
 
-impl Subscriber {
+impl Waker for Subscriber {
     fn wake(&self) {
         self.notify.wake();
         if let Some(waker) = &self.waker {
@@ -223,6 +223,11 @@ impl Subscription {
         // At the exact end of the lease, the store doesn't consider it expired yet.
         let lease_left = lease_left.map(|left| left.saturating_add(Duration::from_millis(1)));
         clock::from_now(lease_left.map_or(poll_interval, |left| left.min(poll_interval)))
+    }
+
+    /// Returns a waker that has the same effect as a notification.
+    pub fn waker(&self) -> Arc<dyn Waker> {
+        Arc::<Subscriber>::clone(&self.subscriber)
     }
 
     /// Blocks until a notification arrives or `until` has passed.

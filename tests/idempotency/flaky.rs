@@ -309,6 +309,13 @@ impl Gate {
         self.changed.notify_all();
     }
 
+    /// Returns the number of calls that are at the gate.
+    #[allow(dead_code, reason = "for tests/store")]
+    pub fn waiting(&self) -> usize {
+        let state = self.state.lock();
+        state.arrived - state.departed
+    }
+
     /// Waits until `count` calls have reached the gate.
     #[track_caller]
     pub fn wait_arrived(&self, count: usize) {

@@ -8,6 +8,7 @@
 //! instead of asserting on timing, so they also pass on a slow machine.
 
 mod at_most_once_ttl;
+mod busy_keys;
 mod bytes;
 mod claims;
 mod fingerprints;
@@ -44,6 +45,8 @@ mod leader_connection;
 mod processes;
 #[cfg(feature = "stores")]
 mod slow_network;
+#[cfg(feature = "stores")]
+mod slow_replies;
 
 #[cfg(all(feature = "memcached", feature = "redis"))]
 mod full_servers;

@@ -30,6 +30,18 @@ impl Lease {
         if next < self.heartbeat_until { next } else { self.expires_at }
     }
 
+    /// Returns the time at which half of the lease remains.
+    pub(super) fn midpoint(self) -> Timestamp {
+        self.expires_at.saturating_sub(span(self.duration.unwrap_or_default() / 2))
+    }
+
+    /// Returns whether a heartbeat that is due at `now` can still be sent at the midpoint instead.
+    pub(super) fn can_postpone_heartbeat(self, now: Timestamp) -> bool {
+        // An earlier heartbeat is out of schedule, because the store may have another duration.
+        (self.next_heartbeat()..self.midpoint()).contains(&now)
+            && self.midpoint() < self.heartbeat_until
+    }
+
     /// Returns [`next_timer`](Self::next_timer) for the last successful renewal.
     pub(super) fn next_heartbeat(self) -> Timestamp {
         self.next_timer(self.expires_at.saturating_sub(span(self.duration.unwrap_or_default())))

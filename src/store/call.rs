@@ -1,0 +1,63 @@
+//! What a table and a connection pool tell each other about one store call.
+//!
+//! The methods of [`Store`](super::Store) have no parameter for this, and a user's store may wrap
+//! one of ours. A call stays on its thread, so the values are kept in thread-locals.
+
+use std::cell::Cell;
+
+use crate::platform::clock::Nanos;
+
+thread_local! {
+    static HAS_PRIORITY: Cell<bool> = const { Cell::new(false) };
+    static TRACE: Cell<Trace> = const { Cell::new(Trace::EMPTY) };
+}
+
+/// What a connection pool has observed during a store call.
+#[derive(Clone, Copy)]
+pub(crate) struct Trace {
+    /// How long the call waited for its first connection. It sent nothing during that time.
+    pub queued_for: Option<Nanos>,
+    /// Whether the pool stopped waiting for the reply to a request. A slow server may have applied
+    /// that request.
+    pub has_timed_out: bool,
+}
+
+impl Trace {
+    const EMPTY: Self = Self { queued_for: None, has_timed_out: false };
+}
+
+/// Returns the result of `call`, and what the connection pools have observed during it.
+pub(crate) fn traced<T>(call: impl FnOnce() -> T) -> (T, Trace) {
+    TRACE.set(Trace::EMPTY);
+    let result = call();
+    (result, TRACE.get())
+}
+
+pub(super) fn record_queue_time(time: Nanos) {
+    let trace = TRACE.get();
+    TRACE.set(Trace { queued_for: trace.queued_for.or(Some(time)), ..trace });
+}
+
+pub(super) fn record_timeout() {
+    TRACE.set(Trace { has_timed_out: true, ..TRACE.get() });
+}
+
+/// Lets `call` overtake the other calls that wait for a connection. Renewals need this, because a
+/// lease keeps running while they wait.
+pub(crate) fn with_priority<T>(call: impl FnOnce() -> T) -> T {
+    /// Restores the previous priority, even if the store panics.
+    struct Restore(bool);
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            HAS_PRIORITY.set(self.0);
+        }
+    }
+
+    let _restore = Restore(HAS_PRIORITY.replace(true));
+    call()
+}
+
+pub(super) fn has_priority() -> bool {
+    HAS_PRIORITY.get()
+}

@@ -1,0 +1,171 @@
+//! Keys that are requested without a pause.
+
+use std::thread;
+use std::time::Duration;
+
+use onceflight::ErrorKind;
+use onceflight::idempotency::Builder;
+
+use crate::support::*;
+
+const MANY: usize = 20;
+
+fn uncached(table: Builder) -> Builder {
+    table.ttl(Duration::ZERO).lease(LONG).store_timeout(MAX_WAIT)
+}
+
+fn fresh(table: Builder) -> Builder {
+    table.ttl(LONG).stale_for(LONG).lease(LONG).store_timeout(MAX_WAIT)
+}
+
+/// Makes every response stale from the start.
+fn stale(table: Builder) -> Builder {
+    fresh(table).renew_before(LONG)
+}
+
+#[test]
+fn ended_lead_is_inherited_once() {
+    let [one] = processes(uncached);
+    let lead = one.begin("k").lead();
+    let save = one.flaky.hold_next_reply(Operation::Complete);
+    let claim = one.flaky.hold_next_reply(Operation::Claim);
+    thread::scope(|scope| {
+        scope.spawn(|| lead.complete(response(1)).unwrap());
+        save.wait_arrived(1);
+        let during_the_save = follow(scope, &one, "k");
+        save.open();
+        claim.wait_arrived(1);
+        let later = follow(scope, &one, "k");
+        claim.open();
+        assert_eq!(1, during_the_save.join().unwrap().shared());
+        drop(later.join().unwrap().lead());
+    });
+}
+
+#[test]
+fn forget_holds_after_a_missed_lead() {
+    let [one, two] = processes(uncached);
+    let first = one.begin("k").lead();
+    let first_claim = two.flaky.hold_next_reply(Operation::Claim);
+    // Without reads there is no request for a copy, so all claims are those of the key.
+    two.flaky.every(Operation::Read, Fault::Fail);
+    thread::scope(|scope| {
+        let earlier = scope.spawn(|| two.begin_waiting("k"));
+        first_claim.wait_arrived(1);
+        first.complete(response(1)).unwrap();
+        let second = one.begin("k").lead();
+        one.forget("k").unwrap();
+        first_claim.open();
+        two.flaky.wait_ended(Operation::Claim, 2);
+        let later = follow(scope, &two, "k");
+        second.complete(response(2)).unwrap();
+        assert_eq!(2, earlier.join().unwrap().shared());
+        drop(later.join().unwrap().lead());
+    });
+}
+
+#[test]
+fn key_that_is_not_busy_takes_one_claim_and_one_completion() {
+    let [one] = processes(uncached);
+    for key in 0..MANY {
+        one.begin(key.to_string()).lead().complete(response(1)).unwrap();
+    }
+    // The pause makes the first key idle again, and lets any background call begin.
+    pass(Duration::from_millis(600));
+    one.begin("0").lead().complete(response(1)).unwrap();
+    pass(SHORT);
+    assert_eq!(2 * (MANY + 1), one.flaky.all_begun());
+}
+
+#[test]
+fn leader_of_a_busy_key_does_not_wait_for_its_check() {
+    let [one] = processes(uncached);
+    let check = one.flaky.hold_next(Operation::Read);
+    one.flaky.every(Operation::Read, Fault::DelayRequest(check.clone()));
+    wait_until("a check for a request", || {
+        one.begin("k").lead().complete(response(1)).unwrap();
+        one.flaky.begun(Operation::Read) > 0
+    });
+    one.begin("k").lead().complete(response(2)).unwrap();
+    assert_eq!(0, one.flaky.ended(Operation::Read));
+    check.open();
+}
+
+/// Starts callers while the first read is held back, and returns how many reads they make.
+fn count_reads_of_hits(process: &Process) -> usize {
+    let before = process.flaky.begun(Operation::Read);
+    let read = process.flaky.hold_next_reply(Operation::Read);
+    thread::scope(|scope| {
+        let first = scope.spawn(|| process.begin_waiting("k"));
+        read.wait_arrived(1);
+        let others: Vec<_> = (0..MANY).map(|_| scope.spawn(|| process.begin("k"))).collect();
+        wait_until("all callers to arrive", || {
+            let finished = others.iter().filter(|caller| caller.is_finished()).count();
+            process.stats().waiting + finished as u64 == MANY as u64
+        });
+        read.open();
+        for caller in others.into_iter().chain([first]) {
+            assert_eq!(1, caller.join().unwrap().replayed());
+        }
+    });
+    process.flaky.begun(Operation::Read) - before
+}
+
+#[test]
+fn fresh_hits_share_their_reads_without_waiting_for_a_claim() {
+    let [one] = processes(fresh);
+    one.begin("k").lead().complete(response(1)).unwrap();
+    let claim = one.flaky.hold_next(Operation::Claim);
+    let reads = thread::scope(|scope| {
+        scope.spawn(|| one.begin_waiting("k").replayed());
+        claim.wait_arrived(1);
+        let reads = count_reads_of_hits(&one);
+        claim.open();
+        reads
+    });
+    assert_eq!(2, reads);
+}
+
+#[test]
+fn stale_hits_share_their_reads_without_waiting_for_the_refresh() {
+    let [one] = processes(stale);
+    one.begin("k").lead().complete(response(1)).unwrap();
+    let refresh = one.begin("k").lead();
+    assert_eq!(4, count_reads_of_hits(&one), "two callers read the record and the copy");
+    refresh.complete(response(2)).unwrap();
+}
+
+#[test]
+fn shared_read_is_not_valid_after_a_forget() {
+    let [one, two] = processes(stale);
+    one.begin("k").lead().complete(response(1)).unwrap();
+    let refresh = one.begin("k").lead();
+    let [first_record, first_copy, second_record, second_copy] =
+        [(); 4].map(|()| one.flaky.hold_next_reply(Operation::Read));
+    first_record.open();
+    second_record.open();
+    thread::scope(|scope| {
+        // Only a group's second read is shared, because all followers are too late for the first.
+        scope.spawn(|| one.begin_waiting("k").replayed());
+        first_copy.wait_arrived(1);
+        let earlier = follow(scope, &one, "k");
+        first_copy.open();
+        second_copy.wait_arrived(1);
+        two.forget("k").unwrap();
+        let later = scope.spawn(|| one.begin_timeout("k", SHORT));
+        wait_for_followers(&one, 1);
+        second_copy.open();
+        assert_eq!(1, earlier.join().unwrap().replayed());
+        assert_eq!(ErrorKind::Timeout, kind(later.join().unwrap()));
+    });
+    refresh.complete(response(2)).unwrap();
+}
+
+#[test]
+fn max_waiters_rejects_no_stale_hit() {
+    let [one] = processes(|table| stale(table).max_waiters(1));
+    one.begin("k").lead().complete(response(1)).unwrap();
+    let refresh = one.begin("k").lead();
+    assert_eq!(2 * (MANY + 1), count_reads_of_hits(&one));
+    refresh.complete(response(2)).unwrap();
+}
