@@ -1,6 +1,6 @@
 //! A server that is slow but healthy costs no leader its key.
 //!
-//! All stores on servers share the connection pool under test. These tests use Redis, where each
+//! All stores on servers share the connection pool under test. Most tests use Redis, where each
 //! write is a single request.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -44,7 +44,11 @@ fn lead<'t>(table: &'t IdempotencyTable, key: &str) -> Lead<'t> {
 
 impl Setup {
     fn new() -> Self {
-        let servers = Servers::start("redis", &[]);
+        Self::with_server("redis")
+    }
+
+    fn with_server(kind: &str) -> Self {
+        let servers = Servers::start(kind, &[]);
         let (mut proxies, url) = Proxy::for_url(&servers.url);
         let other = options().open(&servers.url).unwrap();
         let proxied_url = format!("{url}?max_connections=1");
@@ -143,10 +147,13 @@ fn repeated_completion_is_not_stale() {
     setup.with_slow_reply(|| lead.complete(receipt())).unwrap();
 }
 
+/// A batch for Redis contains its script, and the pool doesn't repeat such a long request.
 #[test]
 fn repeated_batch_is_not_stale() {
-    let setup = &Setup::new();
+    let setup = &Setup::with_server("postgres");
     let table = setup.open(options());
+    // The first batch prepares the statements.
+    table.run_many(["a", "b"], |keys| vec![receipt(); keys.len()]);
     let outcomes = thread::scope(|scope| {
         table.run_many(["k", "l"], |keys| {
             let messages = setup.proxy.messages_received();
