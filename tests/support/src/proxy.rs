@@ -49,6 +49,10 @@ struct Inner {
     connections: usize,
     /// If set, the link is throttled and buffers this many bytes.
     slow: Option<usize>,
+    /// How long each reply is delayed.
+    reply_delay: Duration,
+    /// Whether a connection outlives its client until the server has replied.
+    hides_disconnects: bool,
 }
 
 impl Proxy {
@@ -108,6 +112,17 @@ impl Proxy {
     /// sender.
     pub fn slow_down_with_large_buffer(&self) {
         self.state.inner.lock().expect("the state").slow = Some(4 << 20);
+    }
+
+    /// Delays every reply, as the distance to a server does.
+    pub fn delay_replies(&self, delay: Duration) {
+        self.state.inner.lock().expect("the state").reply_delay = delay;
+    }
+
+    /// Keeps a connection open and counted until its last request is answered, even if the client
+    /// has left. MySQL does that during a wait for a table lock, whereas MariaDB does not.
+    pub fn hide_disconnects(&self) {
+        self.state.inner.lock().expect("the state").hides_disconnects = true;
     }
 
     /// Sends new connections to another server.
@@ -244,7 +259,9 @@ impl State {
                     Direction::ToServer => {}
                     Direction::ToClient => state.mark_replied(&mut inner, connection),
                 }
-                if matches!(direction, Direction::ToServer) && number < inner.dropped {
+                if matches!(direction, Direction::ToServer)
+                    && (number < inner.dropped || inner.hides_disconnects)
+                {
                     inner.pending.insert(connection);
                 }
                 let is_held_back = |inner: &mut Inner| match direction {
@@ -254,7 +271,11 @@ impl State {
                 };
                 let inner = state.thawed.wait_while(inner, is_held_back).expect("the state");
                 let slow = inner.slow;
+                let reply_delay = inner.reply_delay;
                 drop(inner);
+                if matches!(direction, Direction::ToClient) {
+                    thread::sleep(reply_delay);
+                }
                 let sent = match slow {
                     Some(capacity) => forward_slowly(&buffer[..len], capacity, from, to),
                     None => to.write_all(&buffer[..len]),
@@ -268,7 +289,13 @@ impl State {
             }
             let mut inner = state.inner.lock().expect("the state");
             match direction {
-                Direction::ToServer => inner.connections -= 1,
+                Direction::ToServer => {
+                    let awaits_reply = |inner: &mut Inner| {
+                        inner.hides_disconnects && inner.pending.contains(&connection)
+                    };
+                    inner = state.thawed.wait_while(inner, awaits_reply).expect("the state");
+                    inner.connections -= 1;
+                }
                 Direction::ToClient => state.mark_replied(&mut inner, connection),
             }
             drop(inner);
