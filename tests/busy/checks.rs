@@ -84,7 +84,7 @@ pub fn check_usage(condition: &Condition, usage: &Usage) -> Vec<Fault> {
     let mut faults = Vec::new();
     // A process has one more connection for notifications.
     let slots = condition.max_connections + 1;
-    if connections > MAX_CONNECTIONS_PER_SLOT * slots {
+    if connections > MAX_CONNECTIONS_PER_SLOT * slots && !condition.allows_extra_connections {
         faults.push(Check::Connections.fault(format!("{connections} instead of {slots}")));
     }
     if let Some(max_requests) = condition.max_requests_per_round_trip {

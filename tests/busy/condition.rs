@@ -17,6 +17,8 @@ pub struct Condition {
     pub end: End,
     pub has_slow_disk: bool,
     pub max_connections: usize,
+    /// Whether the workers discard connections faster than a proxy on a loaded machine closes them.
+    pub allows_extra_connections: bool,
     pub lease: f64,
     pub store_timeout: f64,
     /// Whether requests wait for longer than `store_timeout` by design.
@@ -41,6 +43,7 @@ impl Condition {
             end,
             has_slow_disk: false,
             max_connections: 8,
+            allows_extra_connections: false,
             lease: 30.0,
             // A loaded machine could exceed the default, and most conditions don't depend on it.
             store_timeout: 30.0,

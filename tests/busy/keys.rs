@@ -13,6 +13,7 @@ histories!(tight_loop: sqlite, postgres, mysql, redis, memcached);
 histories!(forget_after_missed_lead: sqlite, postgres, mysql, redis, memcached);
 histories!(stall: sqlite, postgres, mysql, redis, memcached);
 histories!(full_pool: postgres, mysql, redis, memcached);
+histories!(overloaded_pool: postgres, mysql, redis, memcached);
 
 /// Three distant processes use every method.
 fn mixed(_store: &str) -> Condition {
@@ -102,15 +103,23 @@ fn stall(store: &str) -> Condition {
 /// A lead outlasts its lease, while 120 threads of its process queue for four connections. The
 /// other process takes over if the heartbeats wait in that queue.
 fn full_pool(_store: &str) -> Condition {
-    let one_call = Traffic::of(Kind::Cached).only_threads(1).max_calls(1);
+    let long_call = Traffic::of(Kind::Cached).only_threads(1).max_calls(1).work(13.0);
     let leader = Process::new(100, &[Traffic::of(Kind::Private).only_threads(120)]);
-    let follower = Process::new(0, &[one_call]);
+    let follower = Process::new(0, &[long_call]);
     Condition {
-        first_lead: Some(one_call.work(13.0)),
+        first_lead: Some(long_call),
         max_connections: 4,
         lease: 8.0,
+        ..Condition::of(vec![leader, follower], End::Executions(Kind::Cached, 1))
+    }
+}
+
+/// Like [`full_pool`], but calls time out in the queue.
+fn overloaded_pool(store: &str) -> Condition {
+    Condition {
         store_timeout: DEFAULT_STORE_TIMEOUT,
         allows_store_errors: true,
-        ..Condition::of(vec![leader, follower], End::Executions(Kind::Cached, 1))
+        allows_extra_connections: true,
+        ..full_pool(store)
     }
 }
