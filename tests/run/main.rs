@@ -2,6 +2,9 @@
 //! directories simulate machines. `machines.sh` uses real cron on two networks.
 
 mod anew;
+mod busy_file;
+#[path = "../store/busy_writer.rs"]
+mod busy_writer;
 mod capture;
 mod command_line;
 mod hangs;

@@ -59,6 +59,9 @@ use wait::NoLead;
 /// Timeout for one request to the store.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a write is repeated if it times out while other writers keep committing.
+const CONTENTION_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// A job's record key and its store.
 struct Slot {
     store: Arc<dyn Store>,
