@@ -58,6 +58,8 @@ mod memcached_servers;
 mod mysql_invalidation;
 #[cfg(feature = "mysql")]
 mod mysql_server;
+#[cfg(feature = "mysql")]
+mod mysql_table_locks;
 #[cfg(all(feature = "mysql", feature = "tls"))]
 mod mysql_tls;
 #[cfg(feature = "mysql")]

@@ -68,7 +68,7 @@ impl Drop for Database {
 }
 
 /// Returns the test server's URL with another database.
-fn url(database: &str) -> String {
+pub fn url(database: &str) -> String {
     let url = env::var("ONCEFLIGHT_TEST_MYSQL").expect("run this under `scripts/servers.sh run`");
     let (server, _) = url.rsplit_once('/').expect("a database");
     format!("{server}/{database}")

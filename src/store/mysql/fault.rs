@@ -55,6 +55,15 @@ pub(super) fn classify_rejection(server: &str, error: &ServerError<'_>) -> SqlFa
     fault.with_source(mysql::Error::MySqlError(error.clone().into()))
 }
 
+/// Returns the error that replaces a lock `timeout` if the whole table is locked.
+pub(super) fn table_locked(server: &str, timeout: &Error) -> Error {
+    let detail = format!(
+        "{server}: the table of onceflight is locked, as by a backup or a migration; try again \
+         when that has ended"
+    );
+    Error::store(detail).with_source_of(timeout)
+}
+
 fn advice(code: u16) -> &'static str {
     match code {
         1040 | 1203 | 1226 => {

@@ -45,7 +45,8 @@ impl MysqlStore {
     /// # Errors
     /// - [`Timeout`](crate::ErrorKind::Timeout) if another claim did not commit within
     ///   `innodb_lock_wait_timeout`.
-    /// - [`Store`](crate::ErrorKind::Store) for any other failure, including deadlocks.
+    /// - [`Store`](crate::ErrorKind::Store) for any other failure, including deadlocks and a locked
+    ///   table.
     pub fn claim_in(
         &self,
         tx: &mut Transaction<'_>,
@@ -107,6 +108,33 @@ impl SqlRun for TransactionRunner<'_, '_, '_> {
     }
 
     fn reply(
+        &mut self,
+        statement: MysqlStatement,
+        params: &SqlParams<'_>,
+    ) -> Result<SqlReply<Row>, Error> {
+        match self.execute(statement, params) {
+            Err(error) if error.kind() == ErrorKind::Timeout && self.is_table_locked() => {
+                Err(fault::table_locked(&self.store.server.name, &error))
+            }
+            result => result,
+        }
+    }
+}
+
+impl TransactionRunner<'_, '_, '_> {
+    /// Returns whether a lock timeout was caused by the table's lock instead of a row's.
+    fn is_table_locked(&mut self) -> bool {
+        /// Needs the table's lock but no row. The comments set the shortest possible wait, for
+        /// MariaDB and for MySQL.
+        const PROBE: &str = "/*M! SET STATEMENT lock_wait_timeout = 0 FOR */
+            SELECT /*+ SET_VAR(lock_wait_timeout = 1) */ 1 FROM onceflight_records WHERE false FOR UPDATE";
+        let probed = self.tx.query_drop(PROBE);
+        probed.is_err_and(|error| {
+            explain(&self.store.server.name, error).kind() == ErrorKind::Timeout
+        })
+    }
+
+    fn execute(
         &mut self,
         statement: MysqlStatement,
         params: &SqlParams<'_>,
