@@ -72,6 +72,8 @@ mod postgres_epochs;
 mod postgres_pooler;
 #[cfg(feature = "postgres")]
 mod postgres_server;
+#[cfg(feature = "postgres")]
+mod postgres_table_locks;
 #[cfg(all(feature = "postgres", feature = "tls"))]
 mod postgres_tls;
 #[cfg(feature = "postgres")]

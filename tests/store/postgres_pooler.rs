@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use std::{env, fs};
 
 use onceflight::IdempotencyTable;
@@ -139,4 +140,14 @@ fn fences_increase_across_failover_behind_pooler() {
     pooler.schema.run("ALTER SEQUENCE onceflight_epochs RESTART");
     let after = fence("after");
     assert!(after > before, "{before} {after}");
+}
+
+#[test]
+fn locked_table_is_an_outage_behind_pooler() {
+    let pooler = Pooler::start("transaction");
+    let table = IdempotencyTable::open(&pooler.url).expect("a table");
+    let mut maintenance = pooler.schema.connect();
+    maintenance.batch_execute("BEGIN; REINDEX TABLE onceflight_records").expect("a lock");
+    failed(table.request("report").timeout(Duration::ZERO).begin());
+    assert_eq!(left_in(&mut pooler.connect()), Vec::<String>::new());
 }

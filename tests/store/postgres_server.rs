@@ -509,12 +509,12 @@ fn locked_table_is_waited_for() {
     tx.batch_execute("LOCK TABLE onceflight_records").expect("a lock");
     let mut watcher = schema.connect();
     let waits = "SELECT query_start::text FROM pg_stat_activity
-        WHERE application_name = $1 AND wait_event_type = 'Lock'";
+        WHERE application_name = $1 AND query LIKE 'SET LOCAL%EXPLAIN%'";
     let first = claim();
     thread::scope(|scope| {
         let waiting = scope.spawn(|| store.claim(&key(), &first, soon()));
         let mut seen = HashSet::new();
-        eventually("a second attempt", || {
+        eventually("a second probe of the lock", || {
             let rows = watcher.query(waits, &[&schema.name]).expect("rows");
             seen.extend(rows.iter().map(|row| row.get::<_, String>(0)));
             (seen.len() > 1).then_some(())

@@ -227,7 +227,8 @@ fn query(
     let mut params: Vec<(&(dyn ToSql + Sync), Type)> = Vec::new();
     params.extend(arrays.iter().map(|(items, kind)| (items as _, kind.clone())));
     params.extend(number.as_ref().map(|number| (number as _, Type::INT8)));
-    store.pool.with(deadline, |connection| connection.query_many(text, &params, deadline))
+    let is_claim = text == store.many.claim;
+    store.pool.with(deadline, |connection| connection.query_many(text, &params, is_claim, deadline))
 }
 
 /// Returns, for each of `count` keys, whether the statement changed its row.

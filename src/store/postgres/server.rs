@@ -9,6 +9,7 @@ use tokio_postgres::config::Host;
 use super::dial::{PostgresHost, targets};
 use super::parameters::{PostgresSettings, TargetSessionAttrs};
 use super::security::{Security, invalid};
+use super::table_lock::TableLock;
 use crate::error::Error;
 
 pub(super) struct PostgresServer {
@@ -22,6 +23,7 @@ pub(super) struct PostgresServer {
     pub(super) targets: Vec<PostgresHost>,
     /// Whether the most recent connection went through a pooler.
     pub(super) pooled: AtomicBool,
+    pub(super) table_lock: TableLock,
 }
 
 impl PostgresServer {
@@ -50,8 +52,9 @@ impl PostgresServer {
         let security = Security::new(&security)?;
         let targets = targets(&config);
         let pooled = AtomicBool::new(false);
+        let table_lock = TableLock::default();
         Ok((
-            Self { config, name, security, passfile, required_attrs, targets, pooled },
+            Self { config, name, security, passfile, required_attrs, targets, pooled, table_lock },
             max_connections,
         ))
     }

@@ -42,8 +42,8 @@ impl PostgresStore {
     /// # Errors
     /// - [`Timeout`](crate::ErrorKind::Timeout) if another claim did not commit within
     ///   `lock_timeout`.
-    /// - [`Store`](crate::ErrorKind::Store) for any other failure, including deadlocks and
-    ///   serialization failures.
+    /// - [`Store`](crate::ErrorKind::Store) for any other failure, including deadlocks,
+    ///   serialization failures and a locked table.
     pub fn claim_in(
         &self,
         tx: &mut Transaction<'_>,
@@ -112,7 +112,9 @@ impl SqlRun for TransactionRunner<'_, '_, '_> {
     ) -> Result<SqlReply<Row>, Error> {
         let Self { store, tx } = self;
         store.pool.check_fork()?;
-        let failed = |error| fault::explain(&store.server.name, error);
+        let failed = |error| {
+            store.explain_transaction_error(fault::explain(&store.server.name, error).into())
+        };
         let params = typed(&in_order(params), types(statement));
         let mut sent = tx.query_typed_raw(store.texts.public(statement), params).map_err(failed)?;
         let rows = sent.by_ref().collect().map_err(failed)?;

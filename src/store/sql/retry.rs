@@ -3,7 +3,7 @@
 //! | Cause | Fault | Handling |
 //! |-|-|-|
 //! | Server down, shutting down or read-only | `Failed(Broken)` | One retry on a new connection |
-//! | Lock or statement timeout | `Locked` | Retried for a while, then reported as `Timeout` |
+//! | Lock or statement timeout | `Locked` | Retried for a while, then reported as `Timeout`, or as `Store` for a locked table |
 //! | Deadlock or serialization failure | `Conflict` | Retried until the deadline |
 //! | Any other error | `Failed(Rejected)` | The caller gets the server's message |
 
@@ -29,7 +29,7 @@ pub(in crate::store) enum SqlFault {
     /// The server aborted the statement in favour of another transaction. The statement can be
     /// retried.
     Conflict(Error),
-    /// Another transaction holds the row lock, and may still commit or roll back.
+    /// Another transaction holds a lock, and may still commit or roll back.
     Locked(Error),
     Failed(ConnectionFailure),
 }

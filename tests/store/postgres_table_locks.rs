@@ -1,0 +1,129 @@
+//! Maintenance that locks the Postgres table is an outage, and not a busy key.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use onceflight::store::{Claim, Settled, Store};
+use onceflight::{ErrorKind, IdempotencyTable};
+use postgres::Client as Sql;
+
+use crate::harness::*;
+use crate::postgres_server::{Schema, key};
+
+/// The locks of `VACUUM FULL` and of `CREATE INDEX`. The second one allows reads.
+const EXCLUSIVE: &str = "LOCK onceflight_records";
+const SHARE: &str = "LOCK onceflight_records IN SHARE MODE";
+const REINDEX: &str = "REINDEX TABLE onceflight_records";
+
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns a connection that holds the locks of `statement` until it is dropped.
+fn hold(schema: &Schema, statement: &str) -> Sql {
+    let mut sql = schema.connect();
+    sql.batch_execute(&format!("BEGIN; {statement}")).unwrap();
+    sql
+}
+
+/// Waits until a store has sent `count` probes of the table's lock.
+fn wait_for_probes(schema: &Schema, count: usize) {
+    let probes = "SELECT query_start::text FROM pg_stat_activity
+        WHERE application_name = $1 AND query LIKE 'SET LOCAL%EXPLAIN%'";
+    let mut sql = schema.connect();
+    let mut seen = HashSet::new();
+    eventually_slow("the probes", || {
+        let rows = sql.query(probes, &[&schema.name]).unwrap();
+        seen.extend(rows.iter().map(|row| row.get::<_, String>(0)));
+        (seen.len() >= count).then_some(())
+    });
+}
+
+#[test]
+fn claim_fails_as_in_an_outage() {
+    for (statement, timeout) in
+        [(REINDEX, Duration::ZERO), (SHARE, Duration::ZERO), (EXCLUSIVE, MAX_WAIT / 2)]
+    {
+        let schema = Schema::new();
+        let builder = IdempotencyTable::builder().store_timeout(STORE_TIMEOUT);
+        let table = builder.over(Arc::new(schema.open())).unwrap();
+        let _lock = hold(&schema, statement);
+        failed(table.request("report").timeout(timeout).begin());
+    }
+}
+
+#[test]
+fn other_calls_fail_as_in_an_outage() {
+    let schema = Schema::new();
+    let stores = [(); 3].map(|()| schema.open());
+    let _lock = hold(&schema, REINDEX);
+    let deadline = || Instant::now() + STORE_TIMEOUT;
+    failed(stores[0].read(&key(), deadline()));
+    failed(stores[1].read_many(&[&key()], deadline()));
+    failed(stores[2].forget(&key(), deadline()));
+}
+
+#[test]
+fn locked_row_is_a_busy_key() {
+    let schema = Schema::new();
+    let store = schema.open();
+    let lost = Claim { lease: Some(Duration::from_micros(1)), ..claim() };
+    store.claim(&key(), &lost, soon()).unwrap();
+    let _lock = hold(&schema, "SELECT FROM onceflight_records FOR UPDATE");
+    let deadline = soon();
+    assert_eq!(store.claim(&key(), &claim(), deadline).unwrap_err().kind(), ErrorKind::Timeout);
+    assert!(Instant::now() < deadline, "the claim should give up before its deadline");
+}
+
+#[test]
+fn claim_in_a_transaction_fails_as_in_an_outage() {
+    let schema = Schema::new();
+    let store = schema.open();
+    let _lock = hold(&schema, REINDEX);
+    let mut sql = schema.connect();
+    sql.batch_execute("SET lock_timeout = '20ms'").unwrap();
+    // On a stalled machine, the probe can miss its own timeout.
+    eventually("an error about the table", || {
+        let error = store.claim_in(&mut sql.transaction().unwrap(), &key(), &claim()).unwrap_err();
+        (error.kind() == ErrorKind::Store).then_some(())
+    });
+}
+
+#[test]
+fn leader_whose_lease_expired_under_the_lock_keeps_its_key() {
+    for statement in [EXCLUSIVE, SHARE] {
+        let schema = Schema::new();
+        let leader = schema.open();
+        let follower = schema.open();
+        let first = Claim { lease: Some(Duration::from_micros(1)), keep: Some(SHORT), ..claim() };
+        let held = led(&first, leader.claim(&key(), &first, soon()).unwrap()).held;
+        let second = Claim { following: Some(held.epoch), ..claim() };
+        thread::scope(|scope| {
+            let mut lock = hold(&schema, statement);
+            let waiting = scope.spawn(|| follower.claim(&key(), &second, soon()));
+            wait_for_probes(&schema, 2);
+            lock.batch_execute("COMMIT").unwrap();
+            let batch = follower.claim_many(&[(&key(), claim())], soon()).unwrap();
+            assert!(batch[0].is_none(), "{batch:?}");
+            // The heartbeat comes later than the follower's next claim.
+            thread::sleep(SHORT * 5);
+            assert_eq!(leader.renew(&key(), held, Some(LONG), soon()), Ok(Settled::Done));
+            in_progress(waiting.join().unwrap().unwrap());
+        });
+    }
+}
+
+#[test]
+fn lost_leader_is_replaced_after_the_lock() {
+    let schema = Schema::new();
+    let store = schema.open();
+    store.claim(&key(), &short_claim(), soon()).unwrap();
+    let second = claim();
+    thread::scope(|scope| {
+        let lock = hold(&schema, EXCLUSIVE);
+        let waiting = scope.spawn(|| store.claim(&key(), &second, soon()));
+        wait_for_probes(&schema, 2);
+        drop(lock);
+        assert!(led(&second, waiting.join().unwrap().unwrap()).grant.taken_over);
+    });
+}
