@@ -120,6 +120,8 @@ fn find(url: &str, statement: &str) -> Result<String, CallFailure> {
         #[cfg(feature = "mysql")]
         "mysql" | "mariadb" => Ok(mysql(statement)),
         _ => {
+            // Text without a scheme may be a connection string with a password.
+            let store = store.split(['=', '/', '@']).next().unwrap_or_default();
             let detail = format!(
                 "there are no statements for the store {store} in this build; use sqlite:, postgres: or mysql:"
             );

@@ -64,6 +64,8 @@ mod mysql_table_locks;
 mod mysql_tls;
 #[cfg(feature = "mysql")]
 mod mysql_transaction;
+#[cfg(all(feature = "stores", feature = "tls"))]
+mod passwords;
 #[cfg(feature = "postgres")]
 mod postgres_enterprise;
 #[cfg(feature = "postgres")]

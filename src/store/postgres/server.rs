@@ -10,7 +10,9 @@ use super::dial::{PostgresHost, targets};
 use super::parameters::{PostgresSettings, TargetSessionAttrs};
 use super::security::{Security, invalid};
 use super::table_lock::TableLock;
+use super::url::split_login;
 use crate::error::Error;
+use crate::store::password::MisplacedPasswords;
 
 pub(super) struct PostgresServer {
     pub(super) config: Config,
@@ -48,7 +50,8 @@ impl PostgresServer {
             [one] => format!(":{one}"),
             _ => String::new(),
         };
-        let name = format!("postgres at {}{port}", hosts.join(","));
+        let location = format!("{}{port}", hosts.join(","));
+        let name = MisplacedPasswords::find(url, split_login).server_name("postgres", &location);
         let security = Security::new(&security)?;
         let targets = targets(&config);
         let pooled = AtomicBool::new(false);
@@ -70,5 +73,37 @@ fn host(host: &Host) -> String {
         Host::Tcp(name) => name.clone(),
         #[cfg(unix)]
         Host::Unix(path) => path.display().to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::password::tests::{check_mistyped_urls, check_working_urls, has_secret};
+
+    #[test]
+    fn mistyped_urls_show_no_password() {
+        check_mistyped_urls("postgres", split_login, |url| {
+            let (PostgresServer { config, name, .. }, _) = PostgresServer::from_url(url)?;
+            assert!(!has_secret(&name), "{url}: {name}");
+            let names = [config.get_user(), config.get_dbname()].into_iter().flatten();
+            Ok(names.map(String::from).chain(config.get_hosts().iter().map(host)).collect())
+        });
+    }
+
+    #[test]
+    fn working_urls_keep_their_messages() {
+        check_working_urls(
+            split_login,
+            &[
+                "postgres://me:Zk3v/db+T7b=@db/shop",
+                "postgres://postgres:postgres#1%21@db/shop",
+                "postgres://me%40cloud@db/shop?options=-c search_path=public",
+                "postgres://db:5432/shop?user=me@cloud&password=p@ss",
+                "postgres://me:wh?t@db/shop?application_name=http://shop:80",
+                "postgres://IAM%3Ame:secret@%2Fcloudsql%2Fshop%3Aeu%3Adb/shop",
+                "host=db password=secret dbname=shop",
+            ],
+        );
     }
 }

@@ -48,7 +48,7 @@ fn read_url(rest: &str) -> Option<Vec<Parameter>> {
 
 /// Splits off the credentials before the first `@`. The split tolerates an unescaped `?` or `/` in
 /// the password, and an `@` in a query parameter.
-fn split_login(rest: &str) -> (&str, &str) {
+pub(super) fn split_login(rest: &str) -> (&str, &str) {
     match rest.split_once('@') {
         Some((login, after)) if !login.split_once('/').is_some_and(|(_, it)| it.contains('?')) => {
             (login, after)
