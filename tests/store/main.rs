@@ -100,11 +100,15 @@ mod tls;
 mod tls_connection_limits;
 
 #[cfg(feature = "sqlite")]
+mod busy_writer;
+#[cfg(feature = "sqlite")]
 mod final_purge;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod sql_claims;
 #[cfg(all(feature = "sqlite", target_os = "linux"))]
 mod sqlite_clock;
+#[cfg(feature = "sqlite")]
+mod sqlite_contention;
 #[cfg(feature = "sqlite")]
 mod sqlite_file;
 #[cfg(all(feature = "sqlite", unix))]
