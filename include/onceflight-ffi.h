@@ -47,6 +47,7 @@ int32_t onceflight_clear(const struct onceflight_table *table);
 const char *onceflight_strerror(int32_t code);
 const char *onceflight_err_name(int32_t code);
 int32_t onceflight_last_error(char *buffer, size_t *size);
+int32_t onceflight_last_error_is_contended(void);
 uint32_t onceflight_version_number(void);
 const char *onceflight_version_string(void);
 void onceflight_turn_done(void);

@@ -137,6 +137,7 @@ SIGNATURES = {
     "strerror": (c_char_p, [c_int32]),
     "err_name": (c_char_p, [c_int32]),
     "last_error": (c_int32, [c_char_p, POINTER(c_size_t)]),
+    "last_error_is_contended": (c_int32, []),
     "steps_new": (c_int32, [c_char_p, c_char_p, POINTER(c_void_p)]),
     "steps_put": (c_int32, [c_void_p, c_char_p, c_int32, ctypes.c_int64, *DATA]),
     "steps_next": (c_int32, [c_void_p, ctypes.c_int64]),
