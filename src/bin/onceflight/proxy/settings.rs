@@ -213,6 +213,13 @@ fn redact(url: &str) -> String {
     let address = address.strip_prefix("//").filter(|_| !query.is_some_and(|it| it.contains('@')));
     let Some(address) = address else { return format!("{scheme}:***") };
     let (credentials, host) = address.rsplit_once('@').map_or(("", address), |it| ("***@", it.1));
+    // A mistyped URL can have its password in a setting, or in the place of a port.
+    let is_port =
+        |text: &str| text.split([',', '/']).next().is_some_and(|port| port.parse::<u16>().is_ok());
+    let has_only_ports = host.contains('[') || host.split(':').skip(1).all(is_port);
+    if !has_only_ports || host.contains('=') || host.contains("%40") {
+        return format!("{scheme}:***");
+    }
     format!("{scheme}://{credentials}{host}{}", if query.is_some() { "?***" } else { "" })
 }
 
@@ -231,6 +238,9 @@ mod tests {
             ("postgres://db/shop?password=sesame", "postgres://db/shop?***"),
             ("postgres://db/shop?password=ses@me", "postgres:***"),
             ("mysql://ada:ses?ame@db/shop", "mysql:***"),
+            ("postgres://db/shop&password=sesame", "postgres:***"),
+            ("postgres://ada:sesame/shop", "postgres:***"),
+            ("redis-cluster://[::1]:7000,cache:7001", "redis-cluster://[::1]:7000,cache:7001"),
             ("postgres:host=db password=sesame", "postgres:***"),
         ] {
             assert_eq!(redact(url), redacted);
