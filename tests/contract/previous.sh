@@ -21,4 +21,6 @@ git archive "$release" | tar -x -C "$checkout"
 cp -p tests/contract/adapters/rust.rs "$checkout/tests/contract/adapters/"
 cd "$checkout"
 export CARGO_TARGET_DIR=$checkout/target
-cargo build --locked --package onceflight --package onceflight-c --all-features --lib --example contract_adapter
+# tests/access needs the command and http_target.
+cargo build --locked --package onceflight --package onceflight-c --all-features --lib --bins \
+    --example contract_adapter --example http_target
