@@ -18,7 +18,7 @@ declare -A modules=(
     [ccb6520]='program readers'
     [0de1563]='program readers'
     [5436e1c]='program readers rejections'
-    [c19d0c5]='program readers unkept'
+    [c19d0c5]='cookies program readers unkept'
 )
 
 # Each release has its own target directory, because its C library would overwrite the current one.
@@ -71,5 +71,5 @@ if [[ ${1:-data} == data ]]; then
     done
     # The latest release must pass the checks that later versions have to pass.
     use_release $latest
-    scripts/servers.sh run "$python" -m unittest credentials functions locks program readers rejections sessions tables unkept views
+    scripts/servers.sh run "$python" -m unittest cookies credentials functions locks program readers rejections sessions tables unkept views
 fi
