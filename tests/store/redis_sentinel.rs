@@ -65,7 +65,8 @@ fn replicated_records_survive_failover() {
     }
     let [a, b, c] = sentinels.each_ref().map(|sentinel| sentinel.port);
     // The first address has no server.
-    let at = format!("127.0.0.1:1,127.0.0.1:{a},127.0.0.1:{b},127.0.0.1:{c}");
+    let closed = free_port();
+    let at = format!("127.0.0.1:{closed},127.0.0.1:{a},127.0.0.1:{b},127.0.0.1:{c}");
     let error = store::open(&format!("redis+sentinel://{at}?service=other")).expect_err("unknown");
     assert!(error.to_string().contains("knows no service other"), "{error}");
 
