@@ -64,6 +64,17 @@ fn response_is_replayed_only_to_its_api_key() {
 }
 
 #[test]
+fn guests_response_is_not_replayed_to_an_api_key() {
+    for flags in [&[][..], &BY_SID, &["--scope-header", "X-Tenant"], &["--old-names"]] {
+        let proxy = Proxy::for_backend(&shop(), flags);
+        for key in KEYS {
+            let outcomes = [&[][..], &[BOB], &[]].map(|caller| order(&proxy, key, caller));
+            assert_eq!(outcomes, ["led", "carried-out", "replayed"], "{key} {flags:?}");
+        }
+    }
+}
+
+#[test]
 fn values_that_all_callers_share_do_not_replace_the_api_key() {
     for (flags, common) in [
         (&[][..], ("cookie", "balancer=1")),
