@@ -98,8 +98,10 @@ use reader::Reader;
 /// [`ureq::Agent`] that should share responses.
 ///
 /// Two requests are identical if their method, URL, body and headers are equal. Tracing headers
-/// such as `X-Request-Id` and [ignored](Builder::ignore_header) headers may differ, but credentials
-/// must be equal. Requests are compared in full, not by hash.
+/// such as `X-Request-Id` and [ignored](Builder::ignore_header) headers may differ. An ignored
+/// header may even be a credential such as `X-API-Key`, so one user can receive another's response.
+/// Only `Authorization`, `Proxy-Authorization` and `Cookie` can't be ignored. Requests are compared
+/// in full, not by hash.
 ///
 /// A server that sends requests on behalf of many users must [set the caller](Wish::caller).
 /// Otherwise identical concurrent requests from two users count as one.
