@@ -36,7 +36,7 @@ needs_newer=(
 unset "${!ONCEFLIGHT_TEST_@}"
 status=0
 for file in ffi-tests/python/{django,flask,fastapi}*_cases.py \
-    ffi-tests/python/test_{credentials,incomplete_bodies,framework_conformance}.py; do
+    ffi-tests/python/test_{credentials,route_key_cookies,incomplete_bodies,framework_conformance}.py; do
     echo "$file"
     "$environment/bin/pytest" -q --tb=short "${needs_newer[@]/#/--deselect=ffi-tests/python/}" "$file" || status=1
 done

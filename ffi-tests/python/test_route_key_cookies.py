@@ -1,0 +1,182 @@
+"""Tests which cookies a replay of `@once(key=)` sets, in Django, Flask and FastAPI.
+
+Each shop has a sign-up that creates a login cookie, changes the cart's cookie, and deletes a coupon's. A GET returns
+the framework's session cookie, or in Django its CSRF cookie. The header `User` names a verified user.
+"""
+
+import contextlib
+import uuid
+from types import ModuleType, SimpleNamespace
+from typing import Annotated, Optional
+
+import fastapi
+import flask
+import pytest
+from django.core.handlers.wsgi import WSGIHandler
+from django.http import HttpResponse
+from django.middleware.csrf import get_token
+from django.test import override_settings
+from django.urls import path
+from django.views.decorators.csrf import csrf_exempt
+from fastapi.testclient import TestClient
+from starlette.middleware.sessions import SessionMiddleware
+from test_credentials import django_database, wsgi_client  # noqa: F401 # pytest finds the fixture by its name.
+
+import onceflight.fastapi
+import onceflight.flask
+
+ROUTE_KEY = "account {account}"
+CONSENT = "consent=necessary-statistics"
+ALL_COOKIES = {"login", "cart", "coupon"}
+
+
+def welcome(response):
+    response.set_cookie("login", uuid.uuid4().hex)
+    response.set_cookie("cart", "paid")
+    response.delete_cookie("coupon")
+    return response
+
+
+def flask_shop(folder, key=ROUTE_KEY):
+    app = flask.Flask("shop")
+    app.secret_key = "of a test"
+    onceflight.flask.Idempotency(app, f"sqlite:///{folder}/shop.db", user=lambda: flask.request.headers.get("User"))
+
+    @app.get("/")
+    def form():
+        flask.session["visitor"] = uuid.uuid4().hex
+        return ""
+
+    @app.post("/<account>")
+    @onceflight.flask.once(key=key)
+    def sign_up(account):
+        flask.session["account"] = account
+        return welcome(flask.Response())
+
+    return wsgi_client(app)
+
+
+def fastapi_shop(folder, key=ROUTE_KEY):
+    app = fastapi.FastAPI()
+    app.add_middleware(SessionMiddleware, secret_key="of a test")
+    app.add_middleware(onceflight.fastapi.IdempotencyMiddleware, db=f"sqlite:///{folder}/shop.db")
+
+    def authenticate(request: fastapi.Request):
+        return request.headers.get("User")
+
+    @app.get("/")
+    def form(request: fastapi.Request):
+        request.session["visitor"] = uuid.uuid4().hex
+
+    @app.post("/{account}")
+    @onceflight.fastapi.once(key=key)
+    def sign_up(account: str, request: fastapi.Request, user: Annotated[Optional[str], fastapi.Depends(authenticate)]):
+        request.session["account"] = account
+        return welcome(fastapi.Response())
+
+    return TestClient(app)
+
+
+def authentication_middleware(get_response):
+    def authenticate(request):
+        request.user = SimpleNamespace(pk=request.headers.get("User"), is_authenticated="User" in request.headers)
+        return get_response(request)
+
+    return authenticate
+
+
+@contextlib.contextmanager
+def django_shop(folder, key=ROUTE_KEY):
+    from onceflight.django import once
+
+    def start_session(request):
+        request.session["visitor"] = uuid.uuid4().hex
+        return HttpResponse()
+
+    @csrf_exempt
+    @once(key=key)
+    def sign_up(request, account):
+        request.session["account"] = account
+        return welcome(HttpResponse())
+
+    urls = ModuleType("urls")
+    urls.urlpatterns = [
+        path("", lambda request: HttpResponse(get_token(request))),
+        path("session", start_session),
+        path("<account>", sign_up),
+    ]
+    middleware = [
+        "django.contrib.sessions.middleware.SessionMiddleware",
+        "django.middleware.csrf.CsrfViewMiddleware",
+        f"{__name__}.authentication_middleware",
+        "onceflight.django.IdempotencyMiddleware",
+    ]
+    engine = "django.contrib.sessions.backends.signed_cookies"
+    with override_settings(ROOT_URLCONF=urls, MIDDLEWARE=middleware, SESSION_ENGINE=engine):
+        yield wsgi_client(WSGIHandler())
+
+
+SHOPS = pytest.mark.parametrize("shop", [flask_shop, fastapi_shop, django_shop])
+
+
+def cookie_names(response):
+    return {line.partition("=")[0].strip() for line in response.headers.get_list("Set-Cookie")}
+
+
+def cookie_of_new_guest(client, page):
+    client.cookies.clear()
+    return client.get(page).headers["Set-Cookie"].partition(";")[0].strip()
+
+
+def replayed_cookies(client, cookies, headers=(), second_password="black coffee"):
+    """Signs up twice for one account, and returns the names of the cookies that the replay sets or deletes."""
+    url = f"/{uuid.uuid4().hex}"
+    headers = {"Cookie": cookies, **dict(headers)}
+    assert cookie_names(client.post(url, data={"password": "green tea"}, headers=headers)) >= ALL_COOKIES
+    replay = client.post(url, data={"password": second_password}, headers=headers)
+    assert "Idempotent-Replayed" in replay.headers
+    return cookie_names(replay)
+
+
+@SHOPS
+def test_a_common_cookie_logs_no_second_guest_in(tmp_path, shop):
+    with shop(tmp_path) as client:
+        for cookies in CONSENT, f"ARRAffinity={'5d41' * 16}", "messages=welcome", "login=", 'login=""', "session=":
+            assert replayed_cookies(client, cookies) == {"coupon"}, cookies
+
+
+@SHOPS
+def test_a_site_wide_password_logs_no_second_guest_in(tmp_path, shop):
+    with shop(tmp_path) as client:
+        assert replayed_cookies(client, CONSENT, {"Authorization": "Basic c2hvcDp0ZWE="}) == {"coupon"}
+
+
+@SHOPS
+def test_cookies_that_the_guest_has_sent_are_changed_and_deleted(tmp_path, shop):
+    with shop(tmp_path) as client:
+        assert replayed_cookies(client, "cart=tea; coupon=7") == {"cart", "coupon"}
+
+
+@pytest.mark.parametrize(
+    ("shop", "page"), [(flask_shop, "/"), (fastapi_shop, "/"), (django_shop, "/"), (django_shop, "/session")]
+)
+def test_only_the_first_guests_session_or_csrf_cookie_receives_new_cookies(tmp_path, shop, page):
+    with shop(tmp_path) as client:
+        assert replayed_cookies(client, cookie_of_new_guest(client, page)) >= ALL_COOKIES
+        url = f"/{uuid.uuid4().hex}"
+        ada = client.post(url, headers={"Cookie": cookie_of_new_guest(client, page)})
+        bob = client.post(url, headers={"Cookie": cookie_of_new_guest(client, page)})
+    assert "login" in cookie_names(ada)
+    assert "login" not in cookie_names(bob)
+
+
+@SHOPS
+def test_a_verified_user_receives_new_cookies(tmp_path, shop):
+    with shop(tmp_path) as client:
+        assert replayed_cookies(client, CONSENT, {"User": "ada"}) >= ALL_COOKIES
+
+
+@SHOPS
+def test_a_replay_of_a_client_key_creates_cookies(tmp_path, shop):
+    with shop(tmp_path, key=None) as client:
+        assert replayed_cookies(client, CONSENT, {"Idempotency-Key": "7"}, second_password="green tea") >= ALL_COOKIES
