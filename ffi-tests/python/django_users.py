@@ -13,6 +13,7 @@ from wsgiref.util import setup_testing_defaults
 import django
 from asgiref.sync import sync_to_async
 from django.conf import settings
+from recipe_programs import block_of
 
 import support  # noqa: F401 # This puts the package on the path.
 
@@ -41,6 +42,8 @@ from django.test import Client  # noqa: E402
 from django.urls import path  # noqa: E402
 
 from onceflight import asgi, wsgi  # noqa: E402
+
+SITE_PASSWORD = "Basic c2hvcDp0ZWE="
 
 urlpatterns = [
     path("pay", lambda request: HttpResponse(f"{request.user} paid {request.body.decode()}")),
@@ -103,6 +106,37 @@ def check_reconnection(by_wsgi, by_asgi, session):
     assert output.getvalue().splitlines() == ["ada paid 7 "] * 2, output.getvalue()
 
 
+def pay_behind_password(wsgi_principal, asgi_principal, sessions):
+    """Returns the responses of a site whose server has checked a common password, under WSGI and then under ASGI."""
+    by_wsgi = wsgi.Idempotency(get_wsgi_application(), "memory:", principal=wsgi_principal)
+    by_asgi = asgi.Idempotency(get_asgi_application(), "memory:", principal=asgi_principal)
+
+    def wsgi_server(environ, start_response):
+        return by_wsgi({**environ, "HTTP_AUTHORIZATION": SITE_PASSWORD, "REMOTE_USER": "shop"}, start_response)
+
+    async def asgi_server(scope, receive, send):
+        headers = [*scope["headers"], (b"authorization", SITE_PASSWORD.encode())]
+        await by_asgi({**scope, "headers": headers, "user": User(username="shop")}, receive, send)
+
+    with redirect_stdout(io.StringIO()) as output:
+        for session in sessions:
+            pay(wsgi_server, session)
+        asyncio.run(pay_over_asgi(asgi_server, sessions))
+    return ["carried-out" if "carried-out" in line else line.strip() for line in output.getvalue().splitlines()]
+
+
+def check_site_wide_password(sessions):
+    """Checks the guide's warning about Basic authentication, and runs its remedy."""
+    responses = pay_behind_password(wsgi.django_user, asgi.django_user, sessions)
+    assert responses == ["ada paid 7", *["ada paid 7 again"] * 3] * 2, responses
+
+    remedy = {}
+    exec(block_of("wsgi-asgi.md", "python", "# principals.py"), remedy)
+    responses = pay_behind_password(remedy["wsgi_session_user"], remedy["asgi_session_user"], [*sessions, "stranger"])
+    expected = ["ada paid 7", "ada paid 7 again", "bob paid 7", "AnonymousUser paid 7", "carried-out"]
+    assert responses == expected * 2, responses
+
+
 def main():
     call_command("migrate", verbosity=0)
     sessions = [log_in("ada"), log_in("ada"), log_in("bob"), "none"]
@@ -115,6 +149,7 @@ def main():
         names = {app.name_of("order-1", "/pay", user=user) for user in ("ada", "1", 1, "pk 1")}
         assert len(names) == 1 and names != {app.name_of("order-1", "/pay", user="bob")}
     check_paths(by_wsgi, sessions[0])
+    check_site_wide_password(sessions)
     check_reconnection(by_wsgi, by_asgi, sessions[0])
 
     settings.SECRET_KEY_FALLBACKS, settings.SECRET_KEY = [settings.SECRET_KEY], "a new one"
