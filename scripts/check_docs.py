@@ -238,7 +238,7 @@ def missing_files() -> Iterator[str]:
 def broken_citations() -> Iterator[str]:
     """A test that expects a deliberate difference links to the section that documents it."""
     lists = [ROOT / "tests/http/conformance/differences.py", ROOT / "ffi-tests/python/django_races/differences.py"]
-    for source in [*lists, *ROOT.glob("tests/contract/scenarios/*.txt")]:
+    for source in [*lists, ROOT / "tests/access/expected.md", *ROOT.glob("tests/contract/scenarios/*.txt")]:
         text = source.read_text(encoding="utf-8")
         for found in CITATION.finditer(text):
             page = ROOT / found[1]

@@ -1,4 +1,4 @@
-"""Tests who receives a stored response in each framework and middleware. SECURITY.md describes the same table.
+"""Tests the access checks before a replay in each framework and middleware. tests/access compares two callers.
 
 A client buys a voucher with a token. The same request then arrives after something has happened to that token.
 """
@@ -275,25 +275,10 @@ def test_who_receives_a_stored_response(tmp_path, app, policy, place):
         assert (shop.buy(client, "ada"), shop.sales) == (REPLAY, 1), "no rejection has changed the record"
 
 
-@APPS
-@pytest.mark.parametrize("header", ["API-Key", "X-API-Key", "X-Token", "X-Auth-Token", "X-Access-Token"])
-def test_another_valid_token_does_not_receive_the_response(tmp_path, app, policy, header):
-    shop = Shop(tmp_path, OUTSIDE, header)
-    with app(shop, POLICIES[policy]) as client:
-        assert [shop.buy(client, token) for token in ("ada", "bob", "ada")] == [VOUCHER, WITHHELD, REPLAY]
-
-
 def stored_by(release):
     if release == "current":
         return contextlib.nullcontext()
     return mock.patch.object(Reader, "digests", return_value=DIGESTS_OF_0_1_2)
-
-
-@APPS
-def test_a_check_that_passes_does_not_separate_callers_with_an_unlisted_header(tmp_path, app, policy):
-    shop = Shop(tmp_path, OUTSIDE, "X-Partner-Key")
-    with app(shop, POLICIES[policy]) as client:
-        assert [shop.buy(client, token) for token in ("ada", "bob")] == [VOUCHER, REPLAY]
 
 
 @pytest.mark.parametrize("policy", POLICIES)

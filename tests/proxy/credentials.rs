@@ -132,23 +132,6 @@ fn users_who_share_an_api_key_do_not_read_each_others_responses() {
     }
 }
 
-#[test]
-fn identified_caller_may_renew_its_other_tokens() {
-    for (flags, identity) in [
-        (&[][..], ("authorization", "Bearer ada")),
-        (&["--old-names"], ("authorization", "Bearer ada")),
-        (&["--scope-header", "X-API-Key"], ADA),
-        (&BY_SID, ("cookie", "sid=ada")),
-    ] {
-        let proxy = Proxy::for_backend(&shop(), flags);
-        for key in KEYS {
-            let outcomes =
-                ["1", "2"].map(|token| order(&proxy, key, &[identity, ("x-token", token)]));
-            assert_eq!(outcomes, ["led", "replayed"], "{key} {flags:?}");
-        }
-    }
-}
-
 /// After a client gets its first session, its keys are also looked up among the anonymous ones.
 #[test]
 fn caller_with_a_new_session_is_checked_too() {
