@@ -23,6 +23,13 @@ class UnavailableStore(unittest.TestCase):
             with self.subTest(scheme), Table(f"{scheme}://127.0.0.1:{free_port()}{path}", store_timeout=0.2) as table:
                 self.assertRaises(onceflight.StoreFailed, table.run, "k", self.fail)
 
+    def test_error_of_the_first_call_has_no_unrelated_context(self):
+        for call in (lambda table: table.begin("k"), lambda table: table.run("k", self.fail)):
+            with Table(f"redis://127.0.0.1:{free_port()}", store_timeout=0.2) as table:
+                with self.assertRaises(onceflight.StoreFailed) as raised:
+                    call(table)
+                self.assertIsNone(raised.exception.__context__)
+
     def test_the_first_call_waits_for_a_store_that_is_starting(self):
         port = free_port()
         with Table(f"redis://127.0.0.1:{port}", store_timeout=PATIENCE) as table:
