@@ -28,6 +28,11 @@ mutate frame-key-ignores-its-index \
     dataframe_cases.py::Keys::test_distinct_data_has_distinct_keys \
     _values/names.py 's/value\.index\.tolist\(\), data/data/'
 
+# Garbage collection
+mutate collected-grant-is-reused \
+    test_collection.py::test_random_collections_neither_keep_nor_end_a_lead \
+    outcome.py 's/if self\._weak_self\(\) is not None/if True/'
+
 # The table and its followers
 mutate following-thread-gets-the-raw-value \
     'test_followers.py::test_a_follower_gets_the_exception[asyncio-plain-run]' \
