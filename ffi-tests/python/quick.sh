@@ -17,4 +17,4 @@ packages=(--constraint constraints.txt pytest)
 # The other steps of a suite share its database servers.
 unset "${!ONCEFLIGHT_TEST_@}"
 "$venv/bin/pytest" -q --tb=short test_{table,run,dedupe,cache,aio,fast_path,fast_arguments,snapshots,refresh,key_vectors}.py \
-    test_{followers,sizes,weigher}.py
+    test_{followers,sizes,weigher,collection,closed_loops}.py

@@ -33,6 +33,20 @@ mutate collected-grant-is-reused \
     test_collection.py::test_random_collections_neither_keep_nor_end_a_lead \
     outcome.py 's/if self\._weak_self\(\) is not None/if True/'
 
+# Closed event loops
+mutate stopped-loop-loses-its-keys \
+    test_closed_loops.py::test_a_loop_that_has_only_stopped_keeps_its_key \
+    _common/loop_cleanup.py 's/task\.get_loop\(\)\.is_closed\(\)/not task.get_loop().is_running()/'
+mutate stranded-work-counts-as-not-started \
+    test_closed_loops.py::test_at_most_once_blocks_the_key \
+    _table/stranded.py 's/STARTED/ASKED/g'
+mutate stranded-follower-keeps-its-lead \
+    test_closed_loops.py::test_callers_that_give_up_before_their_first_check_release_such_a_lead \
+    _table/event_pump.py 's/release\(follower\.step\.grant\)/pass/'
+mutate stranded-post-is-resent \
+    client_closed_loops.py::test_a_waiting_follower_does_not_repeat_a_post \
+    _client/shared.py 's/(def on_loop_closed.*?)self\.end\(\)/$1self._pass_on()/s'
+
 # The table and its followers
 mutate following-thread-gets-the-raw-value \
     'test_followers.py::test_a_follower_gets_the_exception[asyncio-plain-run]' \
