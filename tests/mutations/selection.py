@@ -27,6 +27,7 @@ class Suite:
 SUITES = {
     "models": Suite("test --no-run --test", r"failing schedule", packages=("onceflight-models",)),
     "units": Suite("test --no-run --all-features --lib --package"),
+    "table": Suite(),
     "session": Suite(),
     "layers": Suite(),
     "connections": Suite(),

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 
 use onceflight::DedupTable;
 use shuttle::sync::Mutex;
@@ -13,6 +14,11 @@ use shuttle::sync::Mutex;
 use crate::harness::{A, IdentityHasher, check, threads};
 
 const CHUNKS: u64 = 3;
+/// In a model, a chunk wakes only the poller if there are at least this many callers.
+const MANY_CALLERS: usize = 5;
+/// The caller that polls the work after this many wake-ups becomes the poller.
+const FIRST_WAKEUPS: usize = 2;
+const BACKSTOP_DELAY: Duration = Duration::from_millis(5);
 
 type Table = DedupTable<u64, u64, BuildHasherDefault<IdentityHasher>>;
 type BoxFuture<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
@@ -38,6 +44,52 @@ fn chunks_arrive_while_other_callers_are_parked() {
     });
 }
 
+/// The poller runs once more and is then parked, while chunks arrive and an earlier backstop fires.
+#[test]
+fn chunks_race_with_the_backstop_of_a_parked_poller() {
+    check(|| {
+        let table = DedupTable::builder().hasher(BuildHasherDefault::default()).build();
+        let download = Download::default();
+        let [poller, active, ..] = &mut download.start_many_callers(&table);
+        download.receive_chunk();
+        assert!(poller.step());
+        assert!(!active.step(), "a chunk should wake only the poller");
+        threads(|s| {
+            s.spawn(|| (1..CHUNKS).for_each(|_| download.receive_chunk()));
+            s.spawn(|| fire_backstop(&table));
+            s.spawn(|| poller.step());
+            while active.step() {}
+        });
+        fire_backstop(&table);
+        while active.step() {}
+        assert!(active.has_ended(), "a wake-up was lost");
+    });
+}
+
+/// No time passes, so no backstop can make up for waking the wrong caller.
+#[test]
+fn caller_that_polls_once_does_not_replace_the_poller() {
+    check(|| {
+        let table = DedupTable::builder().hasher(BuildHasherDefault::default()).build();
+        let download = Download::default();
+        let [poller, ..] = &mut download.start_many_callers(&table);
+        let mut occasional = download.request(&table);
+        download.receive_chunk();
+        threads(|s| {
+            s.spawn(|| (1..CHUNKS).for_each(|_| download.receive_chunk()));
+            s.spawn(|| occasional.step());
+            while poller.step() {}
+        });
+        while poller.step() {}
+        assert!(poller.has_ended(), "the poller was not woken");
+    });
+}
+
+fn fire_backstop(table: &Table) {
+    onceflight::model::advance(BACKSTOP_DELAY);
+    table.tick();
+}
+
 #[derive(Default)]
 struct Download(Arc<Mutex<Progress>>);
 
@@ -58,6 +110,21 @@ impl Download {
         Task::new(Box::pin(async {
             assert_eq!(CHUNKS, table.run_async(&A, work).await.unwrap().value);
         }))
+    }
+
+    /// Returns waiting callers, of which the first is the poller.
+    fn start_many_callers<'t>(&self, table: &'t Table) -> [Task<'t>; MANY_CALLERS] {
+        let mut callers = [(); MANY_CALLERS].map(|()| self.request(table));
+        callers[0].step();
+        for _ in 0..FIRST_WAKEUPS {
+            let waker = self.0.lock().unwrap().waker.take();
+            waker.expect("the work should be waiting").wake();
+            callers[0].step();
+        }
+        for caller in &mut callers {
+            caller.step();
+        }
+        callers
     }
 
     fn receive_chunk(&self) {
