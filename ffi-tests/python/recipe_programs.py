@@ -110,11 +110,6 @@ def finish_together(workers):
     return [worker.finish() for worker in workers]
 
 
-def finish_in_turn(workers):
-    """Lets the work of a burst end. Sixty busy processes would exceed the store's timeout on a loaded machine."""
-    return [worker.finish() for worker in workers]
-
-
 class RecipeTest(unittest.TestCase):
     """Gives each test a directory, in which its programs share their SQLite files."""
 

@@ -14,7 +14,6 @@ from recipe_programs import (
     RecipeTest,
     block_of,
     edited,
-    finish_in_turn,
     finish_together,
     outlast_the_lease,
     python_command,
@@ -132,7 +131,7 @@ class Withdrawals(LockTest):
     @pytest.mark.nightly
     def test_a_burst_of_accounts_is_served_at_the_same_time(self):
         accounts = [f"account {number}" for number in range(BURST)]
-        outputs = finish_in_turn([self.withdraw(40, account).wait_for(ENTERED) for account in accounts])
+        outputs = finish_together([self.withdraw(40, account).wait_for(ENTERED) for account in accounts])
         self.assertEqual(outputs, [[ENTERED, "paid"]] * BURST)
         self.assertEqual([self.balance(account) for account in accounts], [60] * BURST)
 

@@ -15,7 +15,6 @@ from recipe_programs import (
     SHORT_LEASE,
     RecipeTest,
     edited,
-    finish_in_turn,
     finish_together,
     outlast_the_lease,
     python_command,
@@ -79,7 +78,7 @@ class PaymentCases:
     @pytest.mark.nightly
     def test_a_burst_of_orders_is_paid_at_the_same_time(self):
         workers = [self.pay(f"order-{number}").wait_for(CALLING) for number in range(BURST)]
-        self.assertEqual(finish_in_turn(workers), [PAID] * BURST)
+        self.assertEqual(finish_together(workers), [PAID] * BURST)
 
 
 class PaymentsInPython(PaymentCases, RecipeTest):

@@ -8,7 +8,6 @@ from recipe_programs import (
     SHORT_LEASE,
     RecipeTest,
     edited,
-    finish_in_turn,
     finish_together,
     outlast_the_lease,
     python_command,
@@ -55,7 +54,7 @@ class EventCases:
     @pytest.mark.nightly
     def test_a_burst_of_events_is_handled_at_the_same_time(self):
         workers = [self.deliver(f"evt_{number}").wait_for(HANDLING) for number in range(BURST)]
-        self.assertEqual(finish_in_turn(workers), [[HANDLING, RESULT]] * BURST)
+        self.assertEqual(finish_together(workers), [[HANDLING, RESULT]] * BURST)
 
 
 class EventsInPython(EventCases, RecipeTest):
