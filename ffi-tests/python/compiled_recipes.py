@@ -15,7 +15,8 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
-from recipe_programs import BURST, RecipeTest, block_of, edited, finish_together
+from recipe_programs import BURST, RecipeTest, finish_together
+from recipe_text import before, block_of, edited
 from test_recipes_payments import CALLING, PaymentCases
 from test_recipes_processes import HANDLING, EventCases
 
@@ -113,7 +114,7 @@ class PaymentsInRust(PaymentCases, CompiledTest):
     blocked = "Unknown"
 
     def program(self):
-        definitions = block_of("at-most-once.md", self.language).partition("for bank in")[0]
+        definitions = before(block_of("at-most-once.md", self.language), "for bank in")
         replacements = {
             "builder()": f"builder().{RUST_LEASE}",
             "match bank": f'match {{ println!("{CALLING}"); {RUST_GATE} bank }}',
@@ -128,7 +129,7 @@ class PaymentsInC(PaymentCases, CompiledTest):
 
     def program(self):
         definitions, _, calls = block_of("at-most-once.md", self.language).partition('printf("order-7')
-        key_format = re.search(r'pay\(payments, (".*?")', calls)[1].replace("order-7", "%s")
+        key_format = edited(re.search(r'pay\(payments, (".*?")', calls)[1], {"order-7": "%s"})
         replacements = {
             "#include <stdio.h>": f"#include <stdio.h>\n#include <stdlib.h>\n#define KEY_FORMAT {key_format}",
             "main(void)": "main(int argc, char **argv)",
@@ -161,7 +162,7 @@ class Transactions(CompiledTest):
             return database.execute("SELECT count(*) FROM payments").fetchone()[0]
 
     def test_a_refund_of_a_paid_order_writes_its_row_once(self):
-        refund = self.program().replace("charge", "refund")
+        refund = edited(self.program(), {"charge": "refund"})
         for expected in (COMMITS, REPLAYS):
             self.assertEqual(self.request().finish(), expected)
             self.assertEqual(self.request(program=refund).finish(), expected)

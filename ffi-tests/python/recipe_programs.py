@@ -1,43 +1,37 @@
-"""Runs the programs of the guides as processes, whose work the tests can hold, fail or kill.
+"""Runs the manual's programs and the examples, so that a test can hold, fail or kill their work.
 
-A test edits a program only to set its key and its lease, and to put a gate behind the work's effect. At the gate, the
-work reads a line from standard input. It continues when that input ends.
+A test edits a program only to set its addresses, its key and its delays, and to put a gate behind the work's effect. At
+the gate, the work reads a line from standard input, and it continues when that input ends. A server's workers have no
+input of their own, so they call the `Work` of recipe_work.py instead.
 """
 
 import os
-import re
+import shlex
+import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
 import time
 import unittest
+from contextlib import contextmanager, suppress
 from pathlib import Path
+
+from recipe_text import edited
+from recipe_work import POLL_INTERVAL, Work
 
 from support import PATIENCE, ROOT, Thread, until
 
 BURST = 60
-SHORT_LEASE = 3
+BURST_KEYS = [f"key-{number}" for number in range(BURST)]
+# Only tests that wait for a lease use the short one, so that a stalled machine cannot cause a takeover in the others.
+SHORT_LEASE = 5
 DEFAULT_LEASE = 30
 
 # Python's gate executes the line that it reads, so that a test can make the work raise any exception.
 PYTHON_GATE = "exec(sys.stdin.readline())"
 PYTHON_LEASE = 'lease=int(os.environ["LEASE"])'
-
-
-def block_of(page, language, containing=""):
-    """Returns the guide's only program in this language that contains the text."""
-    text = (ROOT / "docs" / "guides" / page).read_text("utf-8")
-    blocks = [block for block in re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL) if containing in block]
-    assert len(blocks) == 1, f"{page} should have one {language} program with {containing!r}"
-    return blocks[0]
-
-
-def edited(program, replacements):
-    for old, new in replacements.items():
-        assert old in program, f"the program should contain {old!r}"
-        program = program.replace(old, new)
-    return program
 
 
 def python_command(program):
@@ -49,14 +43,44 @@ def outlast_the_lease():
     time.sleep(2 * SHORT_LEASE)
 
 
+def poll(condition, what):
+    """Like `until`, but leaves more CPU time to the programs."""
+    until(lambda: condition() or time.sleep(POLL_INTERVAL), what)
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+@contextmanager
+def private_server(kind):
+    """Yields the URL of a server that no other test uses, and a function that kills or starts it."""
+    script = ROOT / "scripts" / "servers.sh"
+    exports = subprocess.check_output([script, "start", kind], text=True)
+    variables = dict(word.split("=", 1) for word in shlex.split(exports) if "=" in word)
+    folder = variables["ONCEFLIGHT_TEST_SERVERS"]
+
+    def control(action):
+        subprocess.check_call([f"{folder}/{kind}.{action}"])
+
+    try:
+        yield variables[f"ONCEFLIGHT_TEST_{kind.upper()}"], control
+    finally:
+        subprocess.check_call([script, "stop", folder])
+
+
 class Worker:
     """A running program. `lines` holds what it has printed so far, including its errors."""
 
     def __init__(self, command, folder, variables):
+        environment = {**os.environ, "PYTHONPATH": f"{ROOT / 'python'}:{Path(__file__).parent}", **variables}
+        environment["PATH"] += ":/usr/sbin"  # Debian installs nats-server there.
         self.process = subprocess.Popen(
-            command,
+            [str(word) for word in command],
             cwd=folder,
-            env={**os.environ, "PYTHONPATH": str(ROOT / "python"), **variables},
+            env=environment,
+            start_new_session=True,
             text=True,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -68,6 +92,7 @@ class Worker:
     def _read(self):
         with self.process.stdout as output:
             for line in output:
+                print(line, end="")  # pytest shows this output if the test fails.
                 self.lines.append(line.rstrip("\n"))
 
     def count(self, text):
@@ -76,6 +101,15 @@ class Worker:
     def wait_for(self, text, count=1):
         until(lambda: self.count(text) >= count or not self._reader.is_alive(), f"the output {text!r}")
         assert self.count(text) >= count, f"the program ended without printing {text!r}: {self.lines}"
+        return self
+
+    def wait_for_port(self, port):
+        def is_listening():
+            assert self.process.poll() is None, "the server has exited"
+            with socket.socket() as client:
+                return client.connect_ex(("127.0.0.1", port)) == 0
+
+        poll(is_listening, "the server's start")
         return self
 
     def send(self, line):
@@ -100,7 +134,10 @@ class Worker:
         self.process.send_signal(signal.SIGCONT)
 
     def kill(self):
-        self.process.kill()
+        """Kills the program together with its child processes."""
+        if self.process.returncode is None:
+            with suppress(ProcessLookupError):
+                os.killpg(self.process.pid, signal.SIGKILL)
         self.finish()
 
 
@@ -114,11 +151,34 @@ class RecipeTest(unittest.TestCase):
     """Gives each test a directory, in which its programs share their SQLite files."""
 
     def setUp(self):
-        folder = tempfile.TemporaryDirectory()
-        self.addCleanup(folder.cleanup)
-        self.folder = Path(folder.name)
+        self.folder = Path(tempfile.mkdtemp())
+        self.addCleanup(shutil.rmtree, self.folder, ignore_errors=True)
+        self.work = Work(self.folder)
+
+    def configured(self, program, service="billing", lease=None):
+        """Returns a guide's Python program for this service, with its store in the test's directory."""
+        replacements = {'"billing"': repr(service), '"sqlite:': f'"sqlite:{self.folder}/', '.db"': f'.db", {lease=}'}
+        return edited(program, replacements)
+
+    def install(self, module, program):
+        """Saves a program as a module, in which `work` is the test's work."""
+        path = self.folder / f"{module}.py"
+        path.write_text(f"from recipe_work import Work\nwork = Work('{self.folder}')\n{program}")
+        return path
 
     def spawn(self, command, key="", lease=DEFAULT_LEASE):
         worker = Worker(command, self.folder, {"KEY": key, "LEASE": str(lease)})
         self.addCleanup(worker.kill)
         return worker
+
+    def python(self, *arguments):
+        return self.spawn([sys.executable, *arguments])
+
+    def until_recorded(self, event, name, count=1):
+        """Waits for that many occurrences of an event, and returns the process ID of the last."""
+        poll(lambda: len(self.work.processes(event, name)) >= count, f"{event} {name}")
+        return self.work.processes(event, name)[count - 1]
+
+    def assert_runs(self, name, began=1, done=1):
+        counts = {event: len(self.work.processes(event, name)) for event in ("began", "done")}
+        self.assertEqual(counts, {"began": began, "done": done}, name)

@@ -1,17 +1,16 @@
 """Tests the manual's JavaScript for forms in a real browser. `make nightly` runs this file."""
 
-import re
 import threading
 import unittest
 import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import chromium
+from recipe_text import block_of
 
 from support import ROOT
 
-GUIDE = (ROOT / "docs" / "appendix" / "http.md").read_text(encoding="utf-8")
-SCRIPT = re.search(r"^```js\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)[1]
+SCRIPT = block_of(ROOT / "docs/appendix/http.md", "js")
 # WordPress forms have a field that shadows `form.action`.
 FIELDS = '<input type="hidden" name="action" value="order"><button>Pay</button>'
 

@@ -1,11 +1,10 @@
 """Runs an application's tests with the fixture in docs/guides/http-clients.md#test-code-that-uses-a-client."""
 
-import re
 import sys
 
-from support import ROOT, python
+from recipe_text import block_of
 
-PAGE = ROOT / "docs" / "guides" / "http-clients.md"
+from support import python
 
 # These tests run beside the page's own. Each fails if one statement of the fixture is missing.
 TESTS = """
@@ -50,9 +49,8 @@ def test_stream_that_is_left_open(responses, event):
 
 
 def test_each_test_receives_the_response_of_its_own_mock(tmp_path):
-    files = dict(re.findall(r"```python\n# (\w+\.py)\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL))
     for name in "shop.py", "conftest.py", "test_payments.py":
-        (tmp_path / name).write_text(files[name])
+        (tmp_path / name).write_text(block_of("http-clients.md", "python", f"# {name}\n"))
     (tmp_path / "test_shop.py").write_text(TESTS)
     process = python("-m", "pytest", "--disable-plugin-autoload", program=sys.executable, cwd=tmp_path)
     output, errors = process.communicate()

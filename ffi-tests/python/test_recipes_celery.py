@@ -10,7 +10,8 @@ from types import SimpleNamespace
 from unittest import mock
 
 import pytest
-from recipe_services import BURST, SHORT_LEASE, Services, file_of, free_port, kill, poll
+from recipe_programs import BURST_KEYS, SHORT_LEASE, RecipeTest, free_port, poll
+from recipe_text import block_of, edited
 
 from stores import LOCKER
 from support import PATIENCE, Thread, python
@@ -30,17 +31,17 @@ def record_state(state, args, **details):
 """
 
 
-class CeleryTasks(Services):
+class CeleryTasks(RecipeTest):
     def setUp(self):
         super().setUp()
         self.port = free_port()
-        redis = self.start("redis-server", "--bind", "127.0.0.1", "--port", self.port, "--save", "")
-        self.until_listening(redis, self.port)
+        self.spawn(["redis-server", "--bind", "127.0.0.1", "--port", self.port, "--save", ""]).wait_for_port(self.port)
 
     def service(self, name="billing", lease=None):
         """Installs the program, and loads it as the application that queues tasks would."""
-        program = file_of("schedulers.md", "celery_tasks.py").replace(":6379", f":{self.port}")
-        module = self.install(name, program + WORK, lease)
+        replacements = {":6379": f":{self.port}", "RETRY_DELAY = 10": "RETRY_DELAY = 0.5"}
+        program = edited(block_of("schedulers.md", "python", "# celery_tasks.py"), replacements)
+        module = self.install(name, self.configured(program, name, lease) + WORK)
         # Celery would otherwise register each task with the applications of later tests too.
         with mock.patch("celery.app.base.connect_on_app_finalize"):
             tasks = SimpleNamespace(**runpy.run_path(str(module), run_name=name))
@@ -82,12 +83,12 @@ class CeleryTasks(Services):
     def test_each_service_runs_a_burst_with_duplicates_once(self):
         for count, service in enumerate(("billing", "shipping"), start=1):
             tasks = self.service(service)
-            for name in sorted(2 * BURST):
+            for name in sorted(2 * BURST_KEYS):
                 tasks.invoice.delay(name)
                 tasks.request_export(name)  # An order and a customer may have the same ID.
-            self.assertEqual(self.queued(tasks), 3 * len(BURST))
+            self.assertEqual(self.queued(tasks), 3 * len(BURST_KEYS))
             self.worker(service)
-            for name in BURST:
+            for name in BURST_KEYS:
                 self.until_recorded("SUCCESS", name, 3 * count)
                 self.assert_runs(name, began=2 * count, done=2 * count)
 
@@ -160,7 +161,7 @@ class CeleryTasks(Services):
         tasks = self.service(lease=4 * TIME_LIMIT)
         worker = self.worker()
         self.begin_held_tasks(tasks)
-        kill(worker)
+        worker.kill()
         self.expire_visibility_timeout(tasks)
         self.worker(flags=["--time-limit", TIME_LIMIT])
         self.finish_second_attempts()

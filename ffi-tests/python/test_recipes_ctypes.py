@@ -3,7 +3,7 @@
 import unittest
 from unittest import mock
 
-from test_recipes import program_of
+from recipe_text import block_of
 
 from capi import Thread, until_waiting
 
@@ -11,7 +11,7 @@ from capi import Thread, until_waiting
 class OnlyCtypes(unittest.TestCase):
     def setUp(self):
         self.recipe = {"print": mock.Mock()}
-        exec(program_of("other-languages.md"), self.recipe)
+        exec(block_of("other-languages.md", "python"), self.recipe)
 
     def lead(self, outcome):
         """Runs work that returns or raises the outcome as soon as `self.follower` waits for it."""

@@ -1,9 +1,7 @@
 """Tries to get two callers into the locks of docs/guides/locks.md."""
 
-import shlex
 import sqlite3
-import subprocess
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import pytest
 from recipe_programs import (
@@ -12,15 +10,14 @@ from recipe_programs import (
     PYTHON_LEASE,
     SHORT_LEASE,
     RecipeTest,
-    block_of,
-    edited,
     finish_together,
     outlast_the_lease,
+    private_server,
     python_command,
 )
-from test_recipes import program_of
+from recipe_text import before, block_of, edited
 
-from support import PATIENCE, ROOT, until
+from support import PATIENCE, until
 
 ENTERED = "has read the balance"
 ACTIVE = "is active"
@@ -53,23 +50,6 @@ def service_command(url, service="billing"):
     return [*python_command(program), "this instance"]
 
 
-@contextmanager
-def private_server(kind):
-    """Yields the URL of a server that no other test uses, and a function that kills or starts it."""
-    script = ROOT / "scripts" / "servers.sh"
-    exports = subprocess.check_output([script, "start", kind], text=True)
-    variables = dict(word.split("=", 1) for word in shlex.split(exports) if "=" in word)
-    folder = variables["ONCEFLIGHT_TEST_SERVERS"]
-
-    def control(action):
-        subprocess.check_call([f"{folder}/{kind}.{action}"])
-
-    try:
-        yield variables[f"ONCEFLIGHT_TEST_{kind.upper()}"], control
-    finally:
-        subprocess.check_call([script, "stop", folder])
-
-
 class LockTest(RecipeTest):
     def stall(self, worker):
         """Suspends the worker between two heartbeats, because during one it holds SQLite's write lock."""
@@ -80,7 +60,7 @@ class LockTest(RecipeTest):
 
 class Withdrawals(LockTest):
     def withdraw(self, amount, account="account 7", **options):
-        definitions = program_of("locks.md").partition("with ThreadPoolExecutor")[0]
+        definitions = before(block_of("locks.md", "python", "def withdraw"), "with ThreadPoolExecutor")
         replacements = {
             'locks.db"': f'locks.db", {PYTHON_LEASE}',
             '"account 7"': 'os.environ["KEY"]',

@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 import pytest
 from recipe_orders import Orders
-from recipe_programs import BURST, SHORT_LEASE, RecipeTest, block_of, edited
+from recipe_programs import BURST, SHORT_LEASE, RecipeTest
+from recipe_text import block_of, edited
 from wsgi_servers import Server
 
 from support import PATIENCE, until

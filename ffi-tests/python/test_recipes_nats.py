@@ -6,8 +6,8 @@ import os
 import signal
 
 import pytest
-from recipe_services import BURST, SHORT_LEASE, Services, file_of, free_port, poll
-from test_recipes import program_of
+from recipe_programs import BURST_KEYS, SHORT_LEASE, RecipeTest, free_port, poll
+from recipe_text import block_of, edited
 
 from support import PATIENCE
 
@@ -34,7 +34,7 @@ def handle(message):
     return work(message["id"])
 
 async def main():
-    connection = await nats.connect("nats://127.0.0.1:4222")
+    connection = await nats.connect(BROKER_URL)
     subscription = await connection.jetstream().pull_subscribe("orders", durable="billing")
     loop = asyncio.get_running_loop()
     while True:
@@ -61,13 +61,12 @@ class Consumers:
         self.call(self.broker.add_stream(name="orders", subjects=["orders"]))
 
     def start_server(self, port):
-        server = self.start("nats-server", "--jetstream", "--store_dir", ".", "--addr", "127.0.0.1", "--port", port)
-        self.until_listening(server, port)
-        return server
+        command = ["nats-server", "--jetstream", "--store_dir", ".", "--addr", "127.0.0.1", "--port", port]
+        return self.spawn(command).wait_for_port(port)
 
     def serve(self, service="billing", consumers=2, lease=None):
         self.call(self.broker.add_consumer("orders", durable_name=service, ack_wait=ACK_WAIT))
-        self.install(service, self.program().replace("nats://127.0.0.1:4222", self.url), lease)
+        self.install(service, self.configured(self.program(), service, lease))
         for _ in range(consumers):
             self.python("-c", f"import asyncio, {service}; asyncio.run({service}.main())")
 
@@ -89,11 +88,11 @@ class Consumers:
         poll(lambda: self.state().delivered.consumer_seq >= count, f"delivery {count}")
 
     def test_each_service_handles_a_burst_with_duplicates_once(self):
-        self.publish(*sorted(2 * BURST))
+        self.publish(*sorted(2 * BURST_KEYS))
         for count, service in enumerate(("billing", "shipping"), start=1):
             self.serve(service)
             self.until_acknowledged(service)
-            for name in BURST:
+            for name in BURST_KEYS:
                 self.assert_runs(name, began=count, done=count)
 
     def test_handler_that_fails_after_the_brokers_deadline_is_retried(self):
@@ -117,22 +116,29 @@ class Consumers:
         self.assert_runs("lost", began=2)
 
 
-class BlockingConsumers(Consumers, Services):
+class BlockingConsumers(Consumers, RecipeTest):
     def program(self):
-        return program_of("messages.md") + BLOCKING_CLIENT
+        return block_of("messages.md", "python", "acknowledge()") + edited(
+            BLOCKING_CLIENT, {"BROKER_URL": repr(self.url)}
+        )
 
 
-class AsyncConsumers(Consumers, Services):
+class AsyncConsumers(Consumers, RecipeTest):
     def program(self):
-        return file_of("messages.md", "nats_consumer.py") + ASYNC_HANDLER + QUICK_RECONNECTS
+        replacements = {"nats://127.0.0.1:4222": self.url, "RETRY_DELAY = 10": "RETRY_DELAY = 0.5"}
+        return (
+            edited(block_of("messages.md", "python", "# nats_consumer.py"), replacements)
+            + ASYNC_HANDLER
+            + QUICK_RECONNECTS
+        )
 
     def test_consumer_outlasts_a_long_outage_of_the_broker(self):
         self.work.hold("first")
         self.publish("first", "second")
         self.serve(consumers=1)
         self.until_recorded("began", "first")
-        self.server.terminate()
-        self.server.wait()
+        self.server.process.terminate()
+        self.server.finish()
         self.work.release("first")
         self.until_recorded("failed", "connection", LONG_OUTAGE_ATTEMPTS)
         self.start_server(self.port)

@@ -14,12 +14,11 @@ from recipe_programs import (
     PYTHON_LEASE,
     SHORT_LEASE,
     RecipeTest,
-    edited,
     finish_together,
     outlast_the_lease,
     python_command,
 )
-from test_recipes import program_of
+from recipe_text import block_of, edited
 
 from support import PATIENCE
 
@@ -38,7 +37,7 @@ class PaymentCases:
         return self.spawn([*self.command(program or self.program()), order, bank], **options)
 
     def test_a_refund_of_a_paid_order_reaches_the_bank_once(self):
-        refund = self.program().replace("charge", "refund")
+        refund = edited(self.program(), {"charge": "refund"})
         for expected in (PAID, [self.replayed]):
             self.assertEqual(self.pay().finish(), expected)
             self.assertEqual(self.pay(program=refund).finish(), expected)
@@ -88,7 +87,7 @@ class PaymentsInPython(PaymentCases, RecipeTest):
 
     def program(self):
         replacements = {'payments.db"': f'payments.db", {PYTHON_LEASE}', f'{CALLING}")': f'{CALLING}"); {PYTHON_GATE}'}
-        return edited(program_of("at-most-once.md"), replacements)
+        return edited(block_of("at-most-once.md", "python"), replacements)
 
     def test_a_double_click_with_a_declined_card_reports_the_decline_twice(self):
         program = edited(self.program(), {"try:": 'print("clicked")\ntry:'})
@@ -119,7 +118,7 @@ class BlockedPayments(RecipeTest):
     def test_a_refused_connection_after_the_charge_blocks_the_order(self):
         shop = {"__name__": __name__}
         replacements = {"Flask(__name__)": f"Flask(__name__, instance_path={str(self.folder)!r})"}
-        exec(edited(program_of("blocked-payments.md"), replacements), shop)
+        exec(edited(block_of("blocked-payments.md", "python"), replacements), shop)
         # The provider's SDK has lost the response to the charge, and cannot connect for its own retry.
         shop["charge"] = mock.Mock(side_effect=ConnectionRefusedError)
         client = shop["app"].test_client()
@@ -130,7 +129,7 @@ class BlockedPayments(RecipeTest):
 class ClientRetries(RecipeTest):
     def test_the_key_changes_only_after_a_decline(self):
         recipe = {"print": mock.Mock()}
-        exec(program_of("client-retries.md"), recipe)
+        exec(block_of("client-retries.md", "python", "def pay"), recipe)
         cards_by_key = {}
         responses = [httpx.Response(402, text="declined"), httpx.Response(504, text="unknown")]
 

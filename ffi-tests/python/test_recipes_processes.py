@@ -7,12 +7,11 @@ from recipe_programs import (
     PYTHON_LEASE,
     SHORT_LEASE,
     RecipeTest,
-    edited,
     finish_together,
     outlast_the_lease,
     python_command,
 )
-from test_recipes import program_of
+from recipe_text import before, block_of, edited
 
 HANDLING = "handling the event"
 RESULT = "invoice 7 is paid"
@@ -22,7 +21,7 @@ class EventCases:
     """The tests for every language. A subclass has the `program`, and a `command` that runs it."""
 
     def deliver(self, event="evt_42", service="billing", **options):
-        return self.spawn(self.command(self.program().replace("billing", service)), event, **options)
+        return self.spawn(self.command(edited(self.program(), {"billing": service})), event, **options)
 
     def test_each_service_handles_the_event_once(self):
         for expected in ([HANDLING, RESULT], [RESULT]):
@@ -61,7 +60,7 @@ class EventsInPython(EventCases, RecipeTest):
     command = staticmethod(python_command)
 
     def program(self):
-        definitions = program_of("processes.md").partition("if __name__")[0]
+        definitions = before(block_of("processes.md", "python"), "if __name__")
         replacements = {'events.db"': f'events.db", {PYTHON_LEASE}', "flush=True)": f"flush=True); {PYTHON_GATE}"}
         return edited(definitions, replacements) + 'print(receive(os.environ["KEY"]))'
 

@@ -7,7 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
-from recipe_services import BURST, SHORT_LEASE, Services, file_of, free_port, kill, poll
+from recipe_programs import BURST_KEYS, SHORT_LEASE, RecipeTest, free_port, poll
+from recipe_text import block_of
 
 from support import PATIENCE
 
@@ -31,15 +32,14 @@ def deliver(port, event_id):
         return connection.getresponse().status
 
 
-class Webhooks(Services):
+class Webhooks(RecipeTest):
     def serve(self):
         port = free_port()
         server = self.python("-m", "gunicorn", "--threads", THREADS, "--bind", f"127.0.0.1:{port}", "billing:app")
-        self.until_listening(server, port)
-        return server, port
+        return server.wait_for_port(port), port
 
     def install_webhook(self, lease=None):
-        self.install("billing", file_of("webhooks.md", "webhook.py") + HANDLER, lease)
+        self.install("billing", self.configured(block_of("webhooks.md", "python"), lease=lease) + HANDLER)
 
     def test_burst_beside_slow_events_is_not_rejected(self):
         self.install_webhook()
@@ -50,8 +50,8 @@ class Webhooks(Services):
             self.until_recorded("began", name)
         with ThreadPoolExecutor(2 * THREADS) as sender:
             for _ in range(2):
-                self.assertEqual(set(sender.map(lambda name: deliver(port, name), BURST)), {200})
-        for name in BURST:
+                self.assertEqual(set(sender.map(lambda name: deliver(port, name), BURST_KEYS)), {200})
+        for name in BURST_KEYS:
             self.assert_runs(name)
 
     def test_slow_event_outlasts_its_sender_and_its_lease(self):
@@ -74,7 +74,7 @@ class Webhooks(Services):
         self.work.hold("lost")
         with closing(send(port, "lost")):
             self.until_recorded("began", "lost")
-            kill(server)
+            server.kill()
         self.work.release("lost")
         poll(lambda: deliver(other_port, "lost") == 200, "the acknowledgement")
         self.assert_runs("lost", began=2)

@@ -1,0 +1,29 @@
+"""Reads programs from the manual and edits them. Both steps fail if the page no longer has the expected text."""
+
+import re
+
+from support import ROOT
+
+GUIDES = ROOT / "docs" / "guides"
+
+
+def block_of(page, language, containing=""):
+    """Returns the page's only program in this language that contains the text. A relative path names a guide."""
+    text = (GUIDES / page).read_text("utf-8")
+    blocks = [block for block in re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL) if containing in block]
+    assert len(blocks) == 1, f"{page} should have one {language} program with {containing!r}"
+    return blocks[0]
+
+
+def edited(program, replacements):
+    """Applies every replacement, so that a test cannot fall back to the page's own port, store or lease."""
+    for old, new in replacements.items():
+        assert old in program, f"the program should contain {old!r}"
+        program = program.replace(old, new)
+    return program
+
+
+def before(program, text):
+    """Returns the part of the program that precedes the text."""
+    assert text in program, f"the program should contain {text!r}"
+    return program.partition(text)[0]
