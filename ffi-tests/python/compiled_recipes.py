@@ -6,27 +6,17 @@ pytest runs this file only if it is named, because it needs libonceflight.rlib b
     pytest --all ffi-tests/python/compiled_recipes.py
 """
 
-import functools
 import re
 import sqlite3
-import subprocess
-import sys
-import tempfile
 from contextlib import closing
-from pathlib import Path
 
+from recipe_builds import build
 from recipe_programs import BURST, RecipeTest, finish_together
 from recipe_text import before, block_of, edited
 from test_recipes_payments import CALLING, PaymentCases
 from test_recipes_processes import HANDLING, EventCases
 
-from capi import LIBRARY, PATIENCE, ROOT
-
-sys.path.append(str(ROOT / "scripts"))
-
-import check_docs
-
-BUILDS = tempfile.TemporaryDirectory()
+from capi import PATIENCE
 
 # These gates fail the work if they read a line.
 RUST_GATE = 'assert!(std::io::stdin().lines().next().is_none(), "the work has failed");'
@@ -62,21 +52,6 @@ C_PAYMENT = """
 INSERTED = "the row is inserted"
 COMMITS = [INSERTED, "attempt 2 commits"]
 REPLAYS = ["attempt 2 finds the stored result"]
-
-
-def tearDownModule():
-    BUILDS.cleanup()
-
-
-@functools.cache
-def build(language, program):
-    """Compiles the program as the manual's checker does, and returns its command."""
-    source = Path(tempfile.mkdtemp(dir=BUILDS.name), f"recipe.{language}")
-    source.write_text(program, "utf-8")
-    example = check_docs.Example(str(source), language, program, [], {"rusqlite"})
-    compiler, command = check_docs.commands(example, source, Path(LIBRARY).absolute().parent)
-    subprocess.check_call(compiler)
-    return command
 
 
 class CompiledTest(RecipeTest):

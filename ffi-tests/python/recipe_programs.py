@@ -6,6 +6,8 @@ input of their own, so they call the `Work` of recipe_work.py instead.
 """
 
 import os
+import re
+import resource
 import shlex
 import shutil
 import signal
@@ -15,7 +17,7 @@ import sys
 import tempfile
 import time
 import unittest
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from recipe_text import edited
@@ -28,9 +30,13 @@ BURST_KEYS = [f"key-{number}" for number in range(BURST)]
 # Only tests that wait for a lease use the short one, so that a stalled machine cannot cause a takeover in the others.
 SHORT_LEASE = 5
 DEFAULT_LEASE = 30
+# This many seconds exceed the default lease, and the minute for which the library holds a result that it cannot save.
+LONG_OUTAGE = 120
+LESS_THAN_A_STACK = 1 << 20
 
 # Python's gate executes the line that it reads, so that a test can make the work raise any exception.
 PYTHON_GATE = "exec(sys.stdin.readline())"
+C_GATE = "getchar();"
 PYTHON_LEASE = 'lease=int(os.environ["LEASE"])'
 
 
@@ -103,6 +109,12 @@ class Worker:
         assert self.count(text) >= count, f"the program ended without printing {text!r}: {self.lines}"
         return self
 
+    def address(self):
+        """Waits until an example server has printed its address, and returns the host and the port."""
+        self.wait_for("listening on ")
+        host, port = re.search(r"listening on (\S+):(\d+)", "\n".join(self.lines)).groups()
+        return host, int(port)
+
     def wait_for_port(self, port):
         def is_listening():
             assert self.process.poll() is None, "the server has exited"
@@ -125,6 +137,16 @@ class Worker:
         self.process.wait(PATIENCE)
         self._reader.result()
         return self.lines
+
+    @contextmanager
+    def without_new_threads(self):
+        """Leaves the program too little address space for a stack. A limit on threads would not apply to root."""
+        pid = self.process.pid
+        size = int(Path(f"/proc/{pid}/statm").read_text().split()[0]) * resource.getpagesize()
+        limits = resource.prlimit(pid, resource.RLIMIT_AS)
+        resource.prlimit(pid, resource.RLIMIT_AS, (size + LESS_THAN_A_STACK, limits[1]))
+        yield
+        resource.prlimit(pid, resource.RLIMIT_AS, limits)
 
     def suspend(self):
         self.process.send_signal(signal.SIGSTOP)
@@ -154,11 +176,28 @@ class RecipeTest(unittest.TestCase):
         self.folder = Path(tempfile.mkdtemp())
         self.addCleanup(shutil.rmtree, self.folder, ignore_errors=True)
         self.work = Work(self.folder)
+        self.store_url = None
+
+    def start_store(self, kind):
+        """Starts a private server, which `configured` programs then use instead of SQLite."""
+        stack = ExitStack()
+        self.addCleanup(stack.close)
+        self.store_url, self.control_store = stack.enter_context(private_server(kind))
+
+    @contextmanager
+    def long_outage(self):
+        """Kills the private server before the block, and restarts it on its data after minutes."""
+        self.control_store("kill")
+        end = time.monotonic() + LONG_OUTAGE
+        yield
+        time.sleep(max(0, end - time.monotonic()))
+        self.control_store("start")
 
     def configured(self, program, service="billing", lease=None):
-        """Returns a guide's Python program for this service, with its store in the test's directory."""
-        replacements = {'"billing"': repr(service), '"sqlite:': f'"sqlite:{self.folder}/', '.db"': f'.db", {lease=}'}
-        return edited(program, replacements)
+        """Returns a guide's Python program for this service, on the test's store."""
+        (file,) = re.findall(r'"sqlite:(\w+\.db)"', program)
+        url = self.store_url or f"sqlite:{self.folder / file}"
+        return edited(program, {'"billing"': repr(service), f'"sqlite:{file}"': f"{url!r}, {lease=}"})
 
     def install(self, module, program):
         """Saves a program as a module, in which `work` is the test's work."""

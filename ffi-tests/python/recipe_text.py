@@ -1,10 +1,11 @@
-"""Reads programs from the manual and edits them. Both steps fail if the page no longer has the expected text."""
+"""Reads and edits the manual's programs and the examples. Each step fails if it does not find the expected text."""
 
 import re
 
 from support import ROOT
 
 GUIDES = ROOT / "docs" / "guides"
+EXAMPLES = ROOT / "examples"
 
 
 def block_of(page, language, containing=""):
@@ -13,6 +14,10 @@ def block_of(page, language, containing=""):
     blocks = [block for block in re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL) if containing in block]
     assert len(blocks) == 1, f"{page} should have one {language} program with {containing!r}"
     return blocks[0]
+
+
+def example(path):
+    return (EXAMPLES / path).read_text("utf-8")
 
 
 def edited(program, replacements):
