@@ -34,6 +34,8 @@ check "building Go with many callers" env -C "$work/go" go build -o "$work/waiti
 check "Go with many callers" prints "20000 callers, 1 execution" timeout 300 "$work/waiting"
 mkdir "$work/finished" && cp go/once.go ../ffi-tests/languages/finished_work.go "$work/finished"
 runs_once Go env -C "$work/finished" go run .
+mkdir "$work/depths" && cp go/once.go ../ffi-tests/languages/stack_depths.go "$work/depths"
+check "Go at any stack depth" prints "2000 callers" timeout 300 env -C "$work/depths" go run .
 
 check "building Java" javac -d "$work" -cp /usr/share/java/jna.jar java/Once.java java/Server.java \
     ../ffi-tests/languages/FinishedWork.java
