@@ -92,15 +92,19 @@ static void start_connection(int fd)
 {
     pthread_t thread;
     int *argument = (int *)malloc(sizeof *argument);
-    pthread_mutex_lock(&lock);
-    connections++;
-    pthread_mutex_unlock(&lock);
     if (argument == NULL)
         die("malloc");
     *argument = fd;
-    if (pthread_create(&thread, NULL, connection_main, argument) != 0)
-        die("pthread_create");
-    pthread_detach(thread);
+    pthread_mutex_lock(&lock);
+    if (pthread_create(&thread, NULL, connection_main, argument) == 0) {
+        pthread_detach(thread);
+        connections++;
+    } else { /* A stampede can use up the threads until its followers are served. */
+        fputs("dropped a connection, because no thread is available\n", stderr);
+        free(argument);
+        close(fd);
+    }
+    pthread_mutex_unlock(&lock);
 }
 
 int main(int count, char **arguments)

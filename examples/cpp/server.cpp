@@ -7,6 +7,7 @@
 #include <condition_variable>
 #include <mutex>
 #include <string>
+#include <system_error>
 #include <thread>
 
 #include <poll.h>
@@ -84,16 +85,24 @@ private:
     void start(int fd)
     {
         const std::lock_guard guard(lock_);
-        ++connections_;
-        std::thread([this, fd] {
-            {
-                const Socket client(fd);
-                serve(client.fd());
-            }
-            const std::lock_guard finished(lock_);
-            if (--connections_ == 0)
-                idle_.notify_one();
-        }).detach();
+        try {
+            std::thread(&Server::connection_main, this, fd).detach();
+            ++connections_;
+        } catch (const std::system_error &) { // A stampede can use up the threads until its followers are served.
+            fputs("dropped a connection, because no thread is available\n", stderr);
+            close(fd);
+        }
+    }
+
+    void connection_main(int fd)
+    {
+        {
+            const Socket client(fd);
+            serve(client.fd());
+        }
+        const std::lock_guard guard(lock_);
+        if (--connections_ == 0)
+            idle_.notify_one();
     }
 
     void serve(int fd)
