@@ -12,6 +12,7 @@ static class Server
         var exports = new Once(TimeSpan.FromMinutes(1));
         var server = new HttpListener();
         server.Prefixes.Add($"http://127.0.0.1:{arguments[0]}/");
+        server.IgnoreWriteExceptions = true; // Otherwise a client that disconnects ends the process.
         server.Start();
         while (true)
         {

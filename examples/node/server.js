@@ -7,8 +7,8 @@ const { setTimeout: sleep } = require("timers/promises");
 const { once } = require("./once");
 
 const server = http.createServer(async (request, response) => {
-  const size = new URL(request.url, "http://localhost").searchParams.get("bytes");
   try {
+    const size = new URL(request.url, "http://localhost").searchParams.get("bytes");
     const body = await once(`export ${size}`, async () => {
       await sleep(300);
       return randomBytes(Number(size));

@@ -4,6 +4,8 @@ require "securerandom"
 require "socket"
 require_relative "once"
 
+ACCEPT_BACKOFF = 0.05
+
 exports = Table.new(ttl_ms: 60_000)
 server = TCPServer.new("127.0.0.1", ARGV.first)
 loop do
@@ -21,6 +23,10 @@ loop do
       status, body = "500 Internal Server Error", error.message
     end
     client.write("HTTP/1.1 #{status}\r\nContent-Length: #{body.bytesize}\r\nConnection: close\r\n\r\n", body)
+  ensure
     client.close
   end
+rescue SystemCallError => error # A stampede can use up the descriptors until its followers are served.
+  warn error.message
+  sleep ACCEPT_BACKOFF
 end

@@ -1,16 +1,20 @@
 """Sends concurrent requests to an example server: server_test.py COMMAND..., where PORT stands for a free port."""
 
 import os
+import resource
 import signal
 import socket
+import struct
 import subprocess
 import sys
 import time
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
+BURST = 60
 LARGE = 20_000_000  # This exceeds the default size limit of a response in a store.
 HAS_STORE = "HAS_STORE" in os.environ  # The caller sets this if the server's table has a store.
 
@@ -67,6 +71,43 @@ def requests_do_not_leak_threads(port, callers, group):
     assert counts[1] <= counts[0] + 10, f"from {counts[0]} to {counts[1]} threads"
 
 
+def send(port, target):
+    client = socket.create_connection(("127.0.0.1", port), timeout=60)
+    client.sendall(f"GET {target} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\n\r\n".encode())
+    return client
+
+
+def burst_of_keys_is_served(port):
+    sizes = range(2000, 2000 + BURST)
+    with ThreadPoolExecutor(BURST) as callers:
+        responses = [(status, len(body)) for status, body in callers.map(lambda size: export(port, size), sizes)]
+    assert responses == [(200, size) for size in sizes], responses
+
+
+def disconnected_client_does_not_stop_the_server(port):
+    with send(port, f"/export?bytes={LARGE + 1}") as client:
+        client.recv(1)  # The rest of the response exceeds the socket's buffers, so the server is still sending it.
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    assert export(port, 3000)[0] == 200
+
+
+def invalid_url_does_not_stop_the_server(port):
+    with send(port, "//") as client:
+        client.recv(1)
+    assert export(port, 3001)[0] == 200
+
+
+def stampede_that_uses_up_the_descriptors_does_not_stop_the_server(port, pid):
+    limits = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+    open_descriptors = len(os.listdir(f"/proc/{pid}/fd"))
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, (open_descriptors + BURST // 4, limits[1]))
+    with ExitStack() as stack, suppress(ConnectionError):  # A server may drop the connections that it cannot serve.
+        clients = [stack.enter_context(send(port, "/export?bytes=3002")) for _ in range(BURST)]
+        clients[0].recv(1)
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
+    assert export(port, 3002)[0] == 200
+
+
 def main():
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
@@ -85,6 +126,10 @@ def main():
             large_result_is_computed_once(port, callers)
             failed_work_releases_the_key(port, callers)
             requests_do_not_leak_threads(port, callers, server.pid)
+        burst_of_keys_is_served(port)
+        disconnected_client_does_not_stop_the_server(port)
+        invalid_url_does_not_stop_the_server(port)
+        stampede_that_uses_up_the_descriptors_does_not_stop_the_server(port, server.pid)
     finally:
         os.killpg(server.pid, signal.SIGKILL)
         server.wait()
