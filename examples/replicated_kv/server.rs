@@ -35,16 +35,14 @@ impl Server {
     /// Accepts connections until the process exits.
     pub fn serve(&self, listener: &TcpListener) {
         loop {
-            match listener.accept() {
-                Ok((stream, _)) => {
-                    let server = self.clone();
-                    thread::spawn(move || server.connection(stream));
-                }
-                // Probably out of file descriptors, so wait for some connections to close.
-                Err(error) => {
-                    eprintln!("accept: {error}");
-                    thread::sleep(Duration::from_millis(100));
-                }
+            let started = listener.accept().and_then(|(stream, _)| {
+                let server = self.clone();
+                thread::Builder::new().spawn(move || server.connection(stream))
+            });
+            // The process is probably out of descriptors or threads until some connections close.
+            if let Err(error) = started {
+                eprintln!("accept: {error}");
+                thread::sleep(Duration::from_millis(100));
             }
         }
     }

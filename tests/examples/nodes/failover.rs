@@ -2,6 +2,7 @@
 //! gets the same response.
 
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use super::client::{Client, Lost, Nodes};
 use super::cluster::{Cluster, LIMIT, NODES, eventually};
@@ -172,6 +173,34 @@ fn sessions_survive_killing_all_nodes() {
     assert_replayed(&cluster, &request);
     assert_eq!(client.read("x").unwrap(), done("26"));
     assert_eq!(client.update("x", Op::Add(1)).unwrap(), done("27"));
+}
+
+#[test]
+fn client_keeps_writing_after_a_timeout() {
+    /// This many writes exceed a session's window.
+    const WRITES: usize = 20;
+    let mut cluster = Cluster::stable(&[]);
+    let mut client = Client::new(cluster.nodes(), "ann", Duration::from_secs(1));
+    eventually("the client has registered", || client.register("first").ok());
+    for node in NODES {
+        cluster.kill(node);
+    }
+    let lost = client.next_request("lost", Op::Add(1));
+    assert!(matches!(client.update("lost", Op::Add(1)), Err(Lost::TimedOut)));
+    for node in NODES {
+        cluster.run(node);
+    }
+    for number in 0..WRITES {
+        // An election or a slow machine can cause further timeouts, but no rejection.
+        eventually("the write has succeeded", || {
+            match client.update("x", Op::Write(number.to_string())) {
+                Err(Lost::TimedOut) => None,
+                answer => Some(answer.expect("a healthy cluster should accept the write")),
+            }
+        });
+    }
+    let delayed_copy = cluster.nodes().ask(&lost, LIMIT);
+    assert!(matches!(delayed_copy, Err(Lost::Refused { .. })), "{delayed_copy:?}");
 }
 
 #[test]
