@@ -29,16 +29,22 @@ impl Api {
             (&Method::POST, "/payments") => self.pay(request),
             (&Method::GET, "/payments") => self.ledger.payments().map(|all| ok(&all)),
             (&Method::GET, "/accounts") => self.ledger.accounts().map(|all| ok(&all)),
-            _ => Ok(json_response(
-                StatusCode::NOT_FOUND,
-                &json!({ "error": "POST or GET /payments, or GET /accounts" }),
-            )),
+            (&Method::GET, path) => self.payment_at(path),
+            _ => Ok(not_found()),
         };
         let response = result.unwrap_or_else(|error| failed(&error));
         if let Some(error) = response.extensions().get::<Error>() {
             eprintln!("{request_line}: {error}");
         }
         response
+    }
+
+    /// Serves the path that a payment's `Location` header names.
+    fn payment_at(&self, path: &str) -> Result<Response<Vec<u8>>, Error> {
+        let Some(Ok(id)) = path.strip_prefix("/payments/").map(str::parse) else {
+            return Ok(not_found());
+        };
+        Ok(self.ledger.payment(id)?.map_or_else(not_found, |payment| ok(&payment)))
     }
 
     fn pay(&self, request: Request<Bytes>) -> Result<Response<Vec<u8>>, Error> {
@@ -100,6 +106,11 @@ fn booking_response(booked: &Booked) -> Response<Vec<u8>> {
             json_response(StatusCode::PAYMENT_REQUIRED, &json!({ "error": "too little money" }))
         }
     }
+}
+
+fn not_found() -> Response<Vec<u8>> {
+    let routes = "POST or GET /payments, GET /payments/ID, or GET /accounts";
+    json_response(StatusCode::NOT_FOUND, &json!({ "error": routes }))
 }
 
 fn ok(value: &impl Serialize) -> Response<Vec<u8>> {

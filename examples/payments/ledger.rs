@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use onceflight::Error;
-use rusqlite::{Connection, Row, Transaction, params};
+use rusqlite::{Connection, OptionalExtension, Row, Transaction, params};
 use serde::{Deserialize, Serialize};
 
 /// The constraints rule out negative balances and payments to unknown accounts.
@@ -79,9 +79,12 @@ impl Ledger {
     }
 
     pub fn payments(&self) -> Result<Vec<Payment>, Error> {
-        self.all("SELECT id, payer, payee, cents FROM payments ORDER BY id", |row| {
-            Ok(Payment { id: row.get(0)?, from: row.get(1)?, to: row.get(2)?, cents: row.get(3)? })
-        })
+        self.all("SELECT id, payer, payee, cents FROM payments ORDER BY id", read_payment)
+    }
+
+    pub fn payment(&self, id: i64) -> Result<Option<Payment>, Error> {
+        let select = "SELECT id, payer, payee, cents FROM payments WHERE id = ?1";
+        self.connect()?.query_row(select, [id], read_payment).optional().map_err(failed)
     }
 
     pub fn accounts(&self) -> Result<Vec<Account>, Error> {
@@ -100,6 +103,10 @@ impl Ledger {
         let rows = statement.query_map([], read).map_err(failed)?;
         rows.collect::<rusqlite::Result<_>>().map_err(failed)
     }
+}
+
+fn read_payment(row: &Row<'_>) -> rusqlite::Result<Payment> {
+    Ok(Payment { id: row.get(0)?, from: row.get(1)?, to: row.get(2)?, cents: row.get(3)? })
 }
 
 fn book(tx: &Transaction<'_>, order: &Order) -> rusqlite::Result<Booked> {

@@ -47,6 +47,33 @@ fn retry_is_replayed_after_a_restart_and_other_payments() {
 }
 
 #[test]
+fn location_leads_to_the_payment() {
+    let bank = Bank::new();
+    let server = bank.open("0");
+    let get = |path: &str| server.curl(&[path]).expect("the server should respond");
+    for key in ["first", "second", "first"] {
+        let created = server.pay(key, ORDER);
+        let found = get(&created.location);
+        assert_eq!((found.status, found.body), (200, created.body));
+    }
+    for path in ["/payments/3", "/payments/first", "/payments/", "/1"] {
+        assert_eq!(get(path).status, 404, "{path}");
+    }
+}
+
+#[test]
+fn a_burst_of_payments_is_booked_once() {
+    const BURST: usize = 60;
+    let bank = Bank::new();
+    let server = bank.open("0");
+    let clients: Vec<_> = (0..BURST).map(|key| server.pay_later(&key.to_string(), ORDER)).collect();
+    for client in clients {
+        assert_eq!(client.join().expect("curl should run").status, 201);
+    }
+    assert_eq!(server.booked(), (BURST, 100 * BURST));
+}
+
+#[test]
 fn ledger_rejection_releases_the_key() {
     let bank = Bank::new();
     let server = bank.open("0");
@@ -193,6 +220,7 @@ struct Server {
 struct Reply {
     status: u16,
     replayed: bool,
+    location: String,
     body: Value,
 }
 
@@ -236,7 +264,8 @@ impl Server {
         let (address, order) = (self.address.clone(), order.to_string());
         let header = format!("Idempotency-Key: \"{key}\"");
         thread::spawn(move || {
-            let disconnected = Reply { status: 0, replayed: false, body: Value::Null };
+            let disconnected =
+                Reply { status: 0, replayed: false, location: String::new(), body: Value::Null };
             curl(&address, &["/payments", "-H", &header, "-d", &order]).unwrap_or(disconnected)
         })
     }
@@ -266,7 +295,7 @@ impl Drop for Server {
 /// Runs curl with a path and further arguments. Returns `None` if the connection broke.
 fn curl(address: &str, arguments: &[&str]) -> Option<Reply> {
     let (path, rest) = arguments.split_first().expect("a path");
-    let format = "\n%{http_code} %header{idempotent-replayed}";
+    let format = "\n%{http_code} %header{idempotent-replayed} %header{location}";
     let output = Command::new("curl")
         .args(["-sS", "--noproxy", "*", "--max-time", "60", "-w", format])
         .args(rest)
@@ -275,11 +304,13 @@ fn curl(address: &str, arguments: &[&str]) -> Option<Reply> {
         .expect("curl");
     let stdout = String::from_utf8(output.stdout).expect("text");
     let (body, summary) = stdout.rsplit_once('\n').expect("what curl writes");
-    let (status, replayed) = summary.split_once(' ').expect("a status, and more");
+    let (status, headers) = summary.split_once(' ').expect("a status, and more");
+    let (replayed, location) = headers.split_once(' ').expect("curl should print both headers");
     let status = status.parse().expect("a status");
     (status != 0).then(|| Reply {
         status,
         replayed: replayed == "true",
+        location: location.into(),
         body: serde_json::from_str(body).expect("JSON"),
     })
 }
