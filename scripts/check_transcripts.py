@@ -58,7 +58,7 @@ EARLIER_PAGES = {
 # ffi-tests/clients/run.py runs these files of the manual, because each needs its own packages and a mock API.
 CLIENT_FILES = {"openai_client.py", "anthropic_client.py", "stripe_client.py", "aiohttp_client.py", "reqwest_client.rs"}
 # ffi-tests/python/test_recipes_*.py run these files, because each needs a broker.
-BROKER_FILES = {"celery_tasks.py", "nats_consumer.py"}
+BROKER_FILES = {"celery_tasks.py", "celery_exports.py", "nats_consumer.py"}
 
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 FILE_NAME = re.compile(r"(?:#|//|/\*) (\w[\w/-]*\.\w+)(?: \*/)?\n")

@@ -1,10 +1,11 @@
-"""Tests the scheduler guide's Celery program with prefork workers on a private Redis."""
+"""Tests the programs of docs/guides/celery.md with prefork workers on a private Redis."""
 
 import os
 import runpy
 import signal
 import sqlite3
 import subprocess
+import sys
 import threading
 from types import SimpleNamespace
 from unittest import mock
@@ -23,11 +24,37 @@ TIME_LIMIT = 5
 WORK = """
 from celery.signals import task_postrun
 
-send_invoice = write_export = work
+send_invoice = work
 
 @task_postrun.connect
 def record_state(state, args, **details):
     work.record(state, args[0])
+"""
+# This task limits the retries of its own error as the guide advises.
+LIMITED_TASK = """
+def send_mail(order):
+    work(order)
+    if order == "undeliverable":
+        raise ConnectionError
+
+@app.task(base=RetriedTask, bind=True)
+def mail(self, order):
+    try:
+        table.run(("mail", order), partial(send_mail, order), timeout=0, serializer=no_result)
+    except ConnectionError:
+        if self.request.retries < 3:
+            self.retry()
+        raise
+"""
+FLASK_TASK_CLASS = """
+import flask
+
+class TaskInContext(app.Task):
+    def __call__(self, *arguments):
+        with flask.Flask("shop").app_context():
+            return self.run(*arguments)
+
+app.Task = TaskInContext
 """
 
 
@@ -37,22 +64,32 @@ class CeleryTasks(RecipeTest):
         self.port = free_port()
         self.spawn(["redis-server", "--bind", "127.0.0.1", "--port", self.port, "--save", ""]).wait_for_port(self.port)
 
-    def service(self, name="billing", lease=None):
-        """Installs the program, and loads it as the application that queues tasks would."""
-        replacements = {":6379": f":{self.port}", "RETRY_DELAY = 10": "RETRY_DELAY = 0.5"}
-        program = edited(block_of("schedulers.md", "python", "# celery_tasks.py"), replacements)
-        module = self.install(name, self.configured(program, name, lease) + WORK)
+    def service(self, name="billing", lease=None, changes=None):
+        """Installs both programs, and loads them as the application that queues tasks would."""
+        replacements = {":6379": f":{self.port}", "RETRY_DELAY = 10": "RETRY_DELAY = 0.5", **(changes or {})}
+        invoices = edited(block_of("celery.md", "python", "# celery_tasks.py") + WORK, replacements)
+        exports = edited(block_of("celery.md", "python", "# celery_exports.py"), {"celery_tasks": f"{name}_tasks"})
+        programs = {
+            f"{name}_tasks": self.configured(invoices, name, lease),
+            f"{name}_exports": exports + "write_export = work",
+        }
+        tasks = SimpleNamespace()
         # Celery would otherwise register each task with the applications of later tests too.
         with mock.patch("celery.app.base.connect_on_app_finalize"):
-            tasks = SimpleNamespace(**runpy.run_path(str(module), run_name=name))
+            for module, program in programs.items():
+                names = runpy.run_path(str(self.install(module, program)), run_name=module)
+                sys.modules[module] = SimpleNamespace(**names)  # The second program imports the first.
+                self.addCleanup(sys.modules.pop, module)
+                vars(tasks).update(names)
             tasks.app.finalize()
         self.addCleanup(tasks.table.close)
         self.addCleanup(tasks.app.close)
         self.assertEqual(tasks.app.conf.broker_url, f"redis://127.0.0.1:{self.port}", "unset CELERY_BROKER_URL")
         return tasks
 
-    def worker(self, name="billing", flags=()):
-        return self.python("-m", "celery", "-A", name, "worker", "--concurrency", 3, "--without-mingle", *flags)
+    def worker(self, name="billing", flags=(), program="exports"):
+        module = f"{name}_{program}"
+        return self.python("-m", "celery", "-A", module, "worker", "--concurrency", 3, "--without-mingle", *flags)
 
     def queued(self, tasks):
         with tasks.app.connection() as connection:
@@ -239,3 +276,54 @@ class CeleryTasks(RecipeTest):
         for name in ("order", "customer"):
             self.until_recorded("SUCCESS", name)
             self.assert_runs(name)
+
+    def test_tasks_outlast_a_long_outage_of_the_store(self):
+        self.start_store("postgres")
+        tasks = self.service()
+        self.worker()
+        with self.long_outage():
+            tasks.invoice.delay("order")
+            tasks.request_export("customer")
+        for name in ("order", "customer"):
+            self.until_recorded("SUCCESS", name)
+            self.assert_runs(name)
+
+    def test_first_program_alone_sends_an_invoice_once_across_a_restart(self):
+        tasks = self.service()
+        for count in (1, 2):
+            worker = self.worker(program="tasks")
+            tasks.invoice.delay("order")
+            self.until_recorded("SUCCESS", "order", count)
+            worker.kill()
+        self.assert_runs("order")
+
+    def test_task_that_limits_its_own_retries_still_waits_for_its_key(self):
+        tasks = self.service(changes={WORK: WORK + LIMITED_TASK})
+        self.worker(flags=["--concurrency", 1])  # A limit that Celery kept in this process would end the second task.
+        tasks.mail.delay("undeliverable")
+        self.until_recorded("FAILURE", "undeliverable")
+        self.assert_runs("undeliverable", began=4, done=4)
+        lead = tasks.table.begin(("mail", "order"))
+        tasks.mail.delay("order")
+        self.until_recorded("RETRY", "order", 6)
+        lead.cancel()
+        self.until_recorded("SUCCESS", "order")
+        self.assert_runs("order")
+
+    def test_task_runs_in_the_context_of_its_flask_application(self):
+        changes = {
+            "class RetriedTask": f"{FLASK_TASK_CLASS}\nclass RetriedTask",
+            "send_invoice = work": "send_invoice = lambda order: work(flask.current_app.name)",
+        }
+        self.service(changes=changes).invoice.delay("order")
+        self.worker()
+        self.until_recorded("done", "shop")
+
+    def test_broker_outage_does_not_block_later_exports_with_at_most_once(self):
+        tasks = self.service(changes={"scope=SERVICE": "scope=SERVICE, at_most_once=True"})
+        with mock.patch.object(tasks.export, "delay", side_effect=ConnectionError):
+            self.assertRaises(ConnectionError, tasks.request_export, "customer")
+        tasks.request_export("customer")
+        self.worker()
+        self.until_recorded("SUCCESS", "customer")
+        self.assert_runs("customer")

@@ -1,4 +1,4 @@
-"""Tests both programs of the message guide with a private NATS JetStream server."""
+"""Tests the programs of docs/guides/messages.md and docs/guides/nats.md with a private NATS JetStream server."""
 
 import asyncio
 import json
@@ -115,22 +115,27 @@ class Consumers:
         self.until_acknowledged()
         self.assert_runs("lost", began=2)
 
+    def test_consumer_outlasts_a_long_outage_of_the_store(self):
+        self.start_store("redis")
+        self.publish("before")
+        self.serve(consumers=1)
+        self.until_acknowledged()
+        with self.long_outage():
+            self.publish("during", "before")
+        self.until_acknowledged()
+        for name in ("before", "during"):
+            self.assert_runs(name)
+
 
 class BlockingConsumers(Consumers, RecipeTest):
     def program(self):
-        return block_of("messages.md", "python", "acknowledge()") + edited(
-            BLOCKING_CLIENT, {"BROKER_URL": repr(self.url)}
-        )
+        return block_of("messages.md", "python") + edited(BLOCKING_CLIENT, {"BROKER_URL": repr(self.url)})
 
 
 class AsyncConsumers(Consumers, RecipeTest):
     def program(self):
         replacements = {"nats://127.0.0.1:4222": self.url, "RETRY_DELAY = 10": "RETRY_DELAY = 0.5"}
-        return (
-            edited(block_of("messages.md", "python", "# nats_consumer.py"), replacements)
-            + ASYNC_HANDLER
-            + QUICK_RECONNECTS
-        )
+        return edited(block_of("nats.md", "python"), replacements) + ASYNC_HANDLER + QUICK_RECONNECTS
 
     def test_consumer_outlasts_a_long_outage_of_the_broker(self):
         self.work.hold("first")

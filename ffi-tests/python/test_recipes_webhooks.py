@@ -78,3 +78,18 @@ class Webhooks(RecipeTest):
         self.work.release("lost")
         poll(lambda: deliver(other_port, "lost") == 200, "the acknowledgement")
         self.assert_runs("lost", began=2)
+
+    def test_events_are_handled_once_across_a_long_outage_and_a_restart(self):
+        self.start_store("postgres")
+        self.install_webhook()
+        server, port = self.serve()
+        self.assertEqual(deliver(port, "before"), 200)
+        with self.long_outage():
+            self.assertEqual(deliver(port, "during"), 503)
+            server.wait_for("rejected event during")
+        poll(lambda: deliver(port, "during") == 200, "the acknowledgement")
+        server.kill()
+        _, port = self.serve()
+        for name in ("before", "during"):
+            self.assertEqual(deliver(port, name), 200)
+            self.assert_runs(name)
