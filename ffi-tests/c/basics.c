@@ -1,6 +1,7 @@
 /* Versions, result codes, the last error, options, opening tables, and single-threaded use of
  * one key. */
 #define _POSIX_C_SOURCE 200809L
+#include "closed_port.h"
 #include "support.h"
 
 static const struct {
@@ -156,8 +157,8 @@ static void options_accept_valid_and_reject_invalid_values(void)
 
 static void url_selects_the_store(void)
 {
-    static const char *const nowhere[] = {"sqlite:/nonexistent/directory/x.db", "postgres://nobody@localhost:1/x",
-                                          "redis://localhost:1", "redis-cluster://localhost:1"};
+    static const char *const nowhere[] = {"sqlite:/nonexistent/directory/%u.db", "postgres://nobody@127.0.0.1:%u/x",
+                                          "redis://127.0.0.1:%u", "redis-cluster://127.0.0.1:%u"};
     static const char *const garbage[] = {"", ":", "memory", "no such store", "http://localhost", "\xff\xfe:"};
     onceflight_table *table = NULL;
     size_t i;
@@ -166,9 +167,11 @@ static void url_selects_the_store(void)
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead_of(table, "key")));
     onceflight_table_free(table);
     for (i = 0; i < sizeof nowhere / sizeof *nowhere; i++) {
+        char url[64];
         int32_t code;
+        snprintf(url, sizeof url, nowhere[i], closed_port());
         table = (onceflight_table *)(void *)GARBAGE;
-        code = onceflight_table_open(nowhere[i], NULL, &table);
+        code = onceflight_table_open(url, NULL, &table);
         /* The server is unreachable, or the library was built without this store. */
         CHECK(code == ONCEFLIGHT_E_STORE || code == ONCEFLIGHT_E_UNSUPPORTED);
         CHECK(table == NULL);

@@ -10,6 +10,7 @@
 #include <poll.h>
 
 #include "../c/check.h"
+#include "../c/closed_port.h"
 #include "onceflight.hpp"
 
 namespace {
@@ -695,7 +696,8 @@ void queue_delivers_events()
 void errors_have_code_and_message()
 {
     EXPECT(ONCEFLIGHT_E_INVALID, thrown([] { (void)Table::open("no such store"); }));
-    const auto nowhere = thrown([] { (void)Table::open("redis://localhost:1", Options()); });
+    const std::string url = "redis://127.0.0.1:" + std::to_string(closed_port());
+    const auto nowhere = thrown([&] { (void)Table::open(url, Options()); });
     CHECK(nowhere == ONCEFLIGHT_E_STORE || nowhere == ONCEFLIGHT_E_UNSUPPORTED); // This depends on the library's features.
     CHECK(Table::open("memory:", Options().max_in_flight(1)).begin("key").leads());
     Table table(Options().max_in_flight(1).on_cancel(OnCancel::fail_all).heartbeat(false).max_lead(1s).offer(1s));
