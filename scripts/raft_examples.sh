@@ -31,6 +31,7 @@ check "openraft's folders" scripts/check_folders.py $package
 check "openraft's lints" cargo clippy --quiet --locked "${manifest[@]}" --example counter -- -D warnings
 check "building openraft" cargo build --quiet --locked "${manifest[@]}" --example counter
 counter openraft "$CARGO_TARGET_DIR/debug/examples/counter"
+check "openraft's tests" $limit cargo test --quiet --locked "${manifest[@]}" --example counter
 
 python3 -m venv "$work/python" || exit 1
 check "installing PySyncObj" "$work/python/bin/pip" install --quiet --disable-pip-version-check pysyncobj

@@ -12,9 +12,10 @@ using namespace std::chrono_literals;
 using Clock = std::chrono::system_clock;
 
 constexpr unsigned follower_count = 40;
+constexpr int burst_size = 60;
 constexpr int price_in_cents = 350;
 
-// Delays the queries for tea until `response` is set, and answers other queries at once.
+// Delays the queries for any kind of tea until `response` is set, and answers other queries at once.
 class Catalog final : public shop::Catalog::Service {
 public:
     std::atomic<int> tea_queries{0};
@@ -25,7 +26,7 @@ private:
     grpc::Status Find(grpc::ServerContext *context, const shop::Item *item, shop::Price *price) override
     {
         price->set_cents(price_in_cents);
-        if (item->name() != "tea")
+        if (item->name().find("tea") == std::string::npos)
             return grpc::Status::OK;
         if (++tea_queries == 1)
             first_deadline.set_value(context->deadline());
@@ -143,6 +144,27 @@ void cancelled_followers_stop_waiting()
     CHECK(leader.receives_price());
 }
 
+void burst_of_items_is_queried_at_the_same_time()
+{
+    Shop shop(1h);
+    std::list<Call> calls;
+    for (int i = 0; i < burst_size; ++i)
+        calls.emplace_back(shop, "tea " + std::to_string(i));
+    while (shop.catalog.tea_queries < burst_size)
+        std::this_thread::sleep_for(1ms);
+
+    shop.catalog.response.set_value(grpc::Status::OK);
+    for (auto &call : calls)
+        CHECK(call.receives_price());
+}
+
+void oversized_name_fails_only_its_own_call()
+{
+    Shop shop(1h);
+    CHECK(Call(shop, std::string(1 << 20, 'x')).code() == grpc::UNAVAILABLE);
+    CHECK(Call(shop, "coffee").receives_price());
+}
+
 } // namespace
 
 int main()
@@ -152,5 +174,7 @@ int main()
     RUN(hung_catalog_times_out);
     RUN(followers_share_the_catalogs_failure);
     RUN(cancelled_followers_stop_waiting);
+    RUN(burst_of_items_is_queried_at_the_same_time);
+    RUN(oversized_name_fails_only_its_own_call);
     return check_done("grpc_example");
 }

@@ -12,6 +12,8 @@ mod client;
 mod clock;
 mod counter;
 mod raft;
+#[cfg(test)]
+mod tests;
 
 use anyhow::{Result, bail, ensure};
 
