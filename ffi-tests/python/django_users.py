@@ -13,7 +13,7 @@ from wsgiref.util import setup_testing_defaults
 import django
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from recipe_programs import block_of
+from recipe_text import block_of
 
 import support  # noqa: F401 # This puts the package on the path.
 
