@@ -5,10 +5,10 @@
 
 use std::cell::Cell;
 
-use crate::platform::clock::Nanos;
+use crate::platform::clock::{Nanos, Timestamp};
 
 thread_local! {
-    static HAS_PRIORITY: Cell<bool> = const { Cell::new(false) };
+    static PRIORITY: Cell<Priority> = const { Cell::new(Priority::Ordinary) };
     static TRACE: Cell<Trace> = const { Cell::new(Trace::EMPTY) };
 }
 
@@ -42,22 +42,31 @@ pub(super) fn record_timeout() {
     TRACE.set(Trace { has_timed_out: true, ..TRACE.get() });
 }
 
-/// Lets `call` overtake the other calls that wait for a connection. Renewals need this, because a
-/// lease keeps running while they wait.
-pub(crate) fn with_priority<T>(call: impl FnOnce() -> T) -> T {
+/// Whether a call may overtake others that wait for a connection, because a lease runs meanwhile.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Priority {
+    Ordinary,
+    /// The call ends a lead, and is ordinary until the time `due`.
+    Settlement {
+        due: Timestamp,
+    },
+    Renewal,
+}
+
+pub(crate) fn with_priority<T>(priority: Priority, call: impl FnOnce() -> T) -> T {
     /// Restores the previous priority, even if the store panics.
-    struct Restore(bool);
+    struct Restore(Priority);
 
     impl Drop for Restore {
         fn drop(&mut self) {
-            HAS_PRIORITY.set(self.0);
+            PRIORITY.set(self.0);
         }
     }
 
-    let _restore = Restore(HAS_PRIORITY.replace(true));
+    let _restore = Restore(PRIORITY.replace(priority));
     call()
 }
 
-pub(super) fn has_priority() -> bool {
-    HAS_PRIORITY.get()
+pub(super) fn priority() -> Priority {
+    PRIORITY.get()
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use onceflight::idempotency::{Begin, Lead};
 use onceflight::store::{Response, Store};
@@ -14,7 +14,9 @@ use crate::harness::*;
 suite!(alone: missed_response_is_forwarded);
 
 /// Three leads suffice, but on a loaded machine a key may not count as busy, or a copy may expire.
-const MAX_LEADS: i32 = 30;
+const MAX_LEADS: i32 = 100;
+
+const COPY_TTL: Duration = Duration::from_secs(3);
 
 fn table(world: &World, store: Arc<dyn Store>) -> IdempotencyTable {
     let builder = IdempotencyTable::builder().scope(&world.scope).ttl(Duration::ZERO);
@@ -33,6 +35,7 @@ fn missed_response_is_forwarded(world: &World) {
     let busy = table(world, world.another().0);
     let slow_store = Flaky::wrap(world.another().0);
     let slow = table(world, slow_store.clone());
+    let start = Instant::now();
     thread::scope(|scope| {
         let mut current = lead(&busy);
         let follower = scope.spawn(|| slow.begin("k").unwrap());
@@ -60,16 +63,17 @@ fn missed_response_is_forwarded(world: &World) {
         let Begin::Shared(response) = follower.join().unwrap() else { panic!("no response") };
         assert_eq!(b"stock", response.data());
         if world.backend.lists {
-            assert_copies_are_hidden_and_expire(world, &busy);
+            assert_copies_are_hidden_and_expire(world, &busy, start);
         }
     });
 }
 
-fn assert_copies_are_hidden_and_expire(world: &World, table: &IdempotencyTable) {
+fn assert_copies_are_hidden_and_expire(world: &World, table: &IdempotencyTable, start: Instant) {
     let owner = Fingerprint::of([&world.scope]);
     let reserved = [&b"\0onceflight: missed"[..], owner.as_bytes()].concat();
     assert_eq!(1, table.list_scope(&world.scope, 10).unwrap().len());
     let records = table.list_scope(&reserved, 100).unwrap();
+    assert!(!records.is_empty() || start.elapsed() >= COPY_TTL);
     assert!(records.iter().all(|record| record.expires_in.is_some_and(|left| left < GRACE)));
     assert_eq!(1, table.evict_scope(&world.scope).unwrap());
     for copy in records.iter().filter(|record| record.lease_left.is_none()) {

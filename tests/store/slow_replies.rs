@@ -3,6 +3,8 @@
 //! All stores on servers share the connection pool under test. Most tests use Redis, where each
 //! write is a single request.
 
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -96,9 +98,11 @@ impl Setup {
         self.proxy.slow_down();
         let calls = AtomicUsize::new(0);
         let is_over = AtomicBool::new(false);
+        let started = Barrier::new(CALLERS);
         thread::scope(|scope| {
             for _ in 0..CALLERS {
                 scope.spawn(|| {
+                    started.wait();
                     while !is_over.load(Ordering::Relaxed) {
                         table.look_up("page").unwrap();
                         calls.fetch_add(1, Ordering::Relaxed);
@@ -106,9 +110,9 @@ impl Setup {
                 });
             }
             eventually("a full queue", || (calls.load(Ordering::Relaxed) >= 10).then_some(()));
-            let result = check(&calls);
+            let result = panic::catch_unwind(AssertUnwindSafe(|| check(&calls)));
             is_over.store(true, Ordering::Relaxed);
-            result
+            result.unwrap_or_else(|payload| panic::resume_unwind(payload))
         })
     }
 
@@ -175,6 +179,18 @@ fn repeated_release_after_a_takeover_is_stale() {
     let _next = lead(&setup.other, "k");
     setup.proxy.drop_connections();
     assert_eq!(ErrorKind::Stale, lock.cancel().unwrap_err().kind());
+}
+
+/// This is what a leader sees of a failover that loses its claim.
+#[test]
+fn lost_record_is_stale_for_a_cached_response_after_a_timeout() {
+    let setup = Setup::new();
+    let table = setup.open(options().ttl(LONG));
+    let first = lead(&table, "k");
+    setup.other.evict("k").unwrap();
+    let _next = lead(&setup.other, "k");
+    setup.proxy.drop_connections();
+    assert_eq!(ErrorKind::Stale, first.complete(receipt()).unwrap_err().error.kind());
 }
 
 /// This is what a leader sees of a server that restarts without its data.

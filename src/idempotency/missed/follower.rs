@@ -16,7 +16,7 @@ use crate::store::Response;
 use crate::table::internal::Waker;
 
 /// The minimum time between two attempts of a follower to make or renew its request.
-const REQUEST_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 1 });
+const REQUEST_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 0 } else { 750 });
 
 /// One caller's search for a copy. At most one of its checks is queued or running.
 pub(crate) struct MissedLeads {
@@ -43,6 +43,9 @@ struct Search {
     /// The ticket, and the lead that was in progress when the follower made its request.
     ticket: Option<(u64, SeenLead)>,
     next_request: Timestamp,
+    /// Whether the request has needed a renewal. The leads may have no responses, or belong to an
+    /// earlier release, so the follower then looks for its copy only with each renewal.
+    is_unanswered: bool,
     /// The last lead that turned out not to have replaced a response.
     ignored_epoch: Option<u64>,
 }
@@ -91,8 +94,11 @@ impl MissedLeads {
 
 impl Search {
     fn is_due(&self, current: SeenLead) -> bool {
-        self.ticket.is_some()
-            || clock::passed(self.next_request) && self.ignored_epoch != Some(current.epoch)
+        let may_request = clock::passed(self.next_request);
+        match self.ticket {
+            Some(_) => may_request || !self.is_unanswered,
+            None => may_request && self.ignored_epoch != Some(current.epoch),
+        }
     }
 
     fn advance(
@@ -126,6 +132,7 @@ impl Search {
             return Ok(true);
         }
         self.next_request = from_now(REQUEST_INTERVAL);
+        self.is_unanswered = true;
         records.renew(ticket)
     }
 
@@ -136,13 +143,14 @@ impl Search {
         current: SeenLead,
     ) -> Result<(), Error> {
         self.next_request = from_now(REQUEST_INTERVAL);
-        // The store also reports a later epoch after a `forget` of the awaited lead, and for the
-        // successor of a lead that had no response, such as the next holder of a lock.
+        // The store also reports a later epoch after a `forget` of the awaited lead, and for a
+        // further attempt. Neither has replaced a response.
         let record = records.store.read(&records.key, records.deadline())?;
         if record.is_some_and(|record| record.epoch == awaited.epoch || record.attempt > 1) {
             self.ignored_epoch = Some(current.epoch);
         } else if let Some(ticket) = records.request()? {
             self.ticket = Some((ticket, current));
+            self.is_unanswered = false;
             // Another follower may have made the request long ago.
             records.renew(ticket)?;
         }

@@ -1,7 +1,7 @@
 //! Decides which completions look for a request, so that only busy keys cost a further store call.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::Records;
 use crate::idempotency::generations::Generations;
@@ -18,7 +18,11 @@ const REACTION_TIME: Duration = Duration::from_millis(if cfg!(test) { 600_000 } 
 /// The minimum time between two checks for a request of one key.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 0 } else { 25 });
 
-/// The interval grows with the size of the response, so that the copies of one key take about a
+/// After a check that finds no request, the interval is this multiple of that check's duration. A
+/// key without followers therefore occupies a connection for less than a tenth of the time.
+const IDLE_INTERVAL_FACTOR: u32 = if cfg!(test) { 0 } else { 10 };
+
+/// After a copy, the interval grows with its size, so that the copies of one key take about a
 /// megabyte of the store per second at most.
 const CHECK_INTERVAL_PER_KILOBYTE: Duration = Duration::from_millis(1);
 
@@ -32,9 +36,8 @@ pub(crate) struct Forwarder {
     store: Arc<dyn Store>,
     store_timeout: Duration,
     pool: WorkerPool,
-    recent: Mutex<Generations<Activity>>,
     /// Each queued job holds a clone, so the reference count limits their number.
-    queued: Arc<()>,
+    recent: Arc<Mutex<Generations<Activity>>>,
 }
 
 #[derive(Default)]
@@ -46,27 +49,19 @@ struct Activity {
 
 impl Forwarder {
     pub fn new(store: &Arc<dyn Store>, store_timeout: Duration, pool: &WorkerPool) -> Self {
-        Self {
-            store: Arc::clone(store),
-            store_timeout,
-            pool: pool.clone(),
-            recent: Mutex::default(),
-            queued: Arc::default(),
-        }
+        Self { store: Arc::clone(store), store_timeout, pool: pool.clone(), recent: Arc::default() }
     }
 
     /// Records that another process has completed a lead that this table followed. Two processes
     /// that take turns make a key busy too.
     pub fn after_follow(&self, record: RecordId) {
-        let mut recent = self.recent.lock();
-        let activity = recent.remove(record).unwrap_or_default();
-        recent.insert(record, Activity { busy_until: from_now(REACTION_TIME), ..activity });
+        update(&self.recent, record, |activity| activity.busy_until = from_now(REACTION_TIME));
     }
 
     /// Answers the request of a busy key in the background, after the store has accepted `response`.
     /// A hook stores its own encoding of the response, so its leads are left out.
     pub fn after_complete(&self, lead: &ActiveLead, response: &Response, ttl: Duration) {
-        if ttl >= REACTION_TIME || lead.hook.is_some() || !self.begin_check(lead, response) {
+        if ttl >= REACTION_TIME || lead.hook.is_some() || !self.begin_check(lead) {
             return;
         }
         let records = Records {
@@ -77,30 +72,48 @@ impl Forwarder {
         };
         let epoch = lead.held.epoch;
         let response = response.clone();
-        let slot = Arc::clone(&self.queued);
+        let recent = Arc::clone(&self.recent);
         self.pool.run_unless_closed(Lane::Forward, move || {
-            let _ = records.answer(epoch, &response);
-            drop(slot);
+            let next_check = from_now(check(&records, epoch, &response));
+            update(&recent, records.key.id(), |activity| activity.next_check = next_check);
         });
     }
 
     /// Records the end of a lead, and returns whether a check for a request is due.
-    fn begin_check(&self, lead: &ActiveLead, response: &Response) -> bool {
-        let mut recent = self.recent.lock();
-        let mut activity = recent.remove(lead.key.id()).unwrap_or_default();
-        let is_due = lead.started < activity.busy_until
-            && clock::passed(activity.next_check)
-            && Arc::strong_count(&self.queued) <= MAX_QUEUED;
-        if is_due {
-            activity.next_check = from_now(check_interval(response));
-        }
-        activity.busy_until = from_now(REACTION_TIME);
-        recent.insert(lead.key.id(), activity);
-        is_due
+    fn begin_check(&self, lead: &ActiveLead) -> bool {
+        update(&self.recent, lead.key.id(), |activity| {
+            let is_due = lead.started < activity.busy_until
+                && clock::passed(activity.next_check)
+                && Arc::strong_count(&self.recent) <= MAX_QUEUED;
+            if is_due {
+                activity.next_check = from_now(MAX_CHECK_INTERVAL);
+            }
+            activity.busy_until = from_now(REACTION_TIME);
+            is_due
+        })
     }
 }
 
-fn check_interval(response: &Response) -> Duration {
-    let kilobytes = u32::try_from(response.data().len() / 1000).unwrap_or(u32::MAX);
-    (CHECK_INTERVAL_PER_KILOBYTE * kilobytes).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL)
+/// Answers the request if there is one, and returns the time until the next check.
+fn check(records: &Records, epoch: u64, response: &Response) -> Duration {
+    let start = Instant::now();
+    let interval = if records.answer(epoch, response) == Ok(true) {
+        let kilobytes = u32::try_from(response.data().len() / 1000).unwrap_or(u32::MAX);
+        CHECK_INTERVAL_PER_KILOBYTE * kilobytes
+    } else {
+        start.elapsed().saturating_mul(IDLE_INTERVAL_FACTOR)
+    };
+    interval.clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL)
+}
+
+fn update<T>(
+    recent: &Mutex<Generations<Activity>>,
+    record: RecordId,
+    change: impl FnOnce(&mut Activity) -> T,
+) -> T {
+    let mut recent = recent.lock();
+    let mut activity = recent.remove(record).unwrap_or_default();
+    let result = change(&mut activity);
+    recent.insert(record, activity);
+    result
 }

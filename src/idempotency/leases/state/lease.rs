@@ -35,9 +35,16 @@ impl Lease {
         self.expires_at.saturating_sub(span(self.duration.unwrap_or_default() / 2))
     }
 
+    /// Returns when a settling write stops waiting behind other calls. An eighth of the lease then
+    /// remains until the lead needs a heartbeat.
+    pub fn settlement_due(self) -> Timestamp {
+        self.midpoint().saturating_sub(span(self.duration.unwrap_or_default() / 8))
+    }
+
     /// Returns whether a heartbeat that is due at `now` can still be sent at the midpoint instead.
     pub(super) fn can_postpone_heartbeat(self, now: Timestamp) -> bool {
-        // An earlier heartbeat is out of schedule, because the store may have another duration.
+        // A heartbeat ahead of its schedule restores the duration after a failed or overwritten
+        // renewal, so it must not be postponed.
         (self.next_heartbeat()..self.midpoint()).contains(&now)
             && self.midpoint() < self.heartbeat_until
     }
