@@ -1,6 +1,7 @@
 """An event loop that is closed with unfinished tasks must not keep their keys, as after a failed `gather`."""
 
 import asyncio
+import threading
 import weakref
 from contextlib import suppress
 
@@ -8,7 +9,7 @@ import pytest
 from loop_jobs import job_fixture, run  # noqa: F401
 
 from onceflight import Cancelled, Lead, Table, Timeout, Unknown, dedupe
-from onceflight._table import waits
+from onceflight._table import many, waits
 
 from support import PATIENCE, Thread, until, until_waiting
 
@@ -149,6 +150,26 @@ def test_a_lead_that_a_batch_has_claimed_but_not_used_is_cancelled(job, url):
         job.strand(by_batch(table, job.hang), lambda: job.tasks[0] in waits._waits)
         leader.cancel()
         assert table.run(KEY, lambda: "done", timeout=PATIENCE) == "done"
+
+
+@pytest.mark.parametrize("url", ["sqlite"], indirect=True)
+def test_a_batch_that_is_about_to_save_its_results_is_not_repeated(job, url, monkeypatch):
+    has_results, may_save = threading.Event(), threading.Event()
+    save = many._Batch.save
+
+    def save_late(batch):
+        has_results.set()
+        assert may_save.wait(PATIENCE)
+        return save(batch)
+
+    monkeypatch.setattr(many._Batch, "save", save_late)
+    with Table(url, completed_ttl=60) as table:
+        job.strand(by_batch(table, finish), has_results.is_set)
+        try:
+            run(table.aio.run("other", finish))
+        finally:
+            may_save.set()
+        assert table.run(KEY, lambda: "repeated", timeout=PATIENCE) == "done"
 
 
 @pytest.mark.parametrize("call", [by_run, by_batch, by_lock])
