@@ -136,6 +136,12 @@ def check_site_wide_password(sessions):
     expected = ["ada paid 7", "ada paid 7 again", "bob paid 7", "AnonymousUser paid 7", "carried-out"]
     assert responses == expected * 2, responses
 
+    for module, wrapper in (wsgi, "wsgi_session_user"), (asgi, "asgi_session_user"):
+        application = get_wsgi_application() if module is wsgi else get_asgi_application()
+        plain = module.Idempotency(application, "memory:", principal=module.django_user)
+        wrapped = module.Idempotency(application, "memory:", principal=remedy[wrapper])
+        assert wrapped.name_of("order-1", "/pay", user="pk 1") == plain.name_of("order-1", "/pay", user="ada")
+
 
 def main():
     call_command("migrate", verbosity=0)
