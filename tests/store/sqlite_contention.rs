@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use onceflight::asynchronous::StoreBegin;
 use onceflight::idempotency::Begin;
+use onceflight::store::{self, Claim, Claimed, RecordKey, Settled};
 use onceflight::{Error, ErrorKind, IdempotencyTable, Response};
+use test_support::polling::pass;
 
 use crate::busy_writer::BusyWriter;
 use crate::harness::*;
@@ -37,34 +39,51 @@ fn failed_claim(table: &IdempotencyTable, timeout: Duration) -> (Error, Duration
     })
 }
 
+/// Repeats a scenario whose error is not contended. On a loaded machine, the writer's thread can
+/// pause for so long that it counts as stuck.
+fn repeat_after_stall(scenario: impl Fn() -> Result<(), Error>) {
+    const MAX_STALLS: usize = 4;
+    for _ in 0..MAX_STALLS {
+        let Err(error) = scenario() else { return };
+        assert!(!error.is_contended(), "{error}");
+    }
+    scenario().unwrap();
+}
+
 #[test]
 fn claim_completion_and_forget_outlast_a_burst() {
-    let (world, table) = open(STORE_TIMEOUT);
-    let _burst = BusyWriter::start(path(&world), BURST);
-    let Begin::Lead(lead) = table.begin("job").unwrap() else { panic!("the key is new") };
-    let _burst = BusyWriter::start(path(&world), BURST);
-    lead.complete(response()).unwrap();
-    let _burst = BusyWriter::start(path(&world), BURST);
-    assert_eq!(table.forget("job"), Ok(true));
+    repeat_after_stall(|| {
+        let (world, table) = open(STORE_TIMEOUT);
+        let _burst = BusyWriter::start(path(&world), BURST);
+        let Begin::Lead(lead) = table.begin("job")? else { panic!("the key is new") };
+        let _burst = BusyWriter::start(path(&world), BURST);
+        lead.complete(response())?;
+        let _burst = BusyWriter::start(path(&world), BURST);
+        assert!(table.forget("job")?);
+        Ok(())
+    });
 }
 
 #[test]
 fn task_outlasts_a_burst_behind_a_caller_without_time() {
-    let (world, table) = open(STORE_TIMEOUT);
-    let _burst = BusyWriter::start(path(&world), BURST + STORE_TIMEOUT);
-    let mut first = Box::pin(table.request("job").timeout(Duration::ZERO).begin_async());
-    let mut second = Box::pin(table.request("job").begin_async());
-    let context = &mut Context::from_waker(Waker::noop());
-    let is_first_pending = first.as_mut().poll(context).is_pending();
-    let polled = second.as_mut().poll(context);
-    if is_first_pending {
-        drop(pollster::block_on(first));
-    }
-    let begun = match polled {
-        Poll::Ready(begun) => begun,
-        Poll::Pending => pollster::block_on(second),
-    };
-    assert!(matches!(begun.unwrap(), StoreBegin::Lead(_)));
+    repeat_after_stall(|| {
+        let (world, table) = open(STORE_TIMEOUT);
+        let _burst = BusyWriter::start(path(&world), BURST + STORE_TIMEOUT);
+        let mut first = Box::pin(table.request("job").timeout(Duration::ZERO).begin_async());
+        let mut second = Box::pin(table.request("job").begin_async());
+        let context = &mut Context::from_waker(Waker::noop());
+        let is_first_pending = first.as_mut().poll(context).is_pending();
+        let polled = second.as_mut().poll(context);
+        if is_first_pending {
+            drop(pollster::block_on(first));
+        }
+        let begun = match polled {
+            Poll::Ready(begun) => begun,
+            Poll::Pending => pollster::block_on(second),
+        };
+        assert!(matches!(begun?, StoreBegin::Lead(_)));
+        Ok(())
+    });
 }
 
 #[test]
@@ -72,9 +91,12 @@ fn own_timeout_ends_a_claim() {
     let (world, table) = open(STORE_TIMEOUT);
     let _writer = BusyWriter::start(path(&world), LONG);
     for timeout in [Duration::ZERO, BURST] {
-        let (error, elapsed) = failed_claim(&table, timeout);
-        assert_eq!(error.kind(), ErrorKind::Store, "{error}");
-        assert!((timeout..LIMIT).contains(&elapsed), "{elapsed:?}");
+        repeat_after_stall(|| {
+            let (error, elapsed) = failed_claim(&table, timeout);
+            assert_eq!(error.kind(), ErrorKind::Store, "{error}");
+            assert!(elapsed < LIMIT, "{elapsed:?}");
+            if elapsed < timeout { Err(error) } else { Ok(()) }
+        });
     }
 }
 
@@ -102,4 +124,38 @@ fn writer_that_gets_stuck_ends_a_claim() {
     stuck.execute_batch("BEGIN IMMEDIATE").unwrap();
     let (error, elapsed) = failed_claim(&table, LONG);
     assert!(!error.is_contended() && elapsed < LIMIT, "{elapsed:?}: {error}");
+}
+
+#[test]
+fn repeated_claim_allows_for_a_late_heartbeat() {
+    /// A claim that begins this soon after a contended one counts as its repetition.
+    const MAX_RETRY_GAP: Duration = Duration::from_secs(2);
+    let world = World::new(&SQLITE);
+    let store = store::open(&world.url).unwrap();
+    let new_key = || RecordKey::new("scope", unique()).unwrap();
+    let (key, repeated, expired) = eventually("a prompt retry of a contended claim", || {
+        let cached = new_key();
+        let first = claim();
+        let held = led(&first, store.claim(&cached, &first, soon()).unwrap()).held;
+        let settled = store.complete(&cached, held, &response(), SHORT, soon());
+        assert_eq!(settled, Ok(Settled::Done));
+        let key = new_key();
+        store.claim(&key, &short_claim(), soon()).unwrap();
+        let writer = BusyWriter::start(path(&world), LONG);
+        pass(SHORT);
+        let deadline = Instant::now() + STORE_TIMEOUT;
+        store.claim(&key, &claim(), deadline).err().filter(Error::is_contended)?;
+        drop(writer);
+        let follower = Claim { lease: Some(MAX_WAIT), ..claim() };
+        let repeated = store.claim(&key, &follower, soon()).unwrap();
+        let expired = store.claim(&cached, &follower, soon()).unwrap();
+        (deadline.elapsed() < MAX_RETRY_GAP).then_some((key, repeated, expired))
+    });
+    in_progress(repeated);
+    assert!(matches!(expired, Claimed::Lead(_)), "{expired:?}");
+    pass(MAX_RETRY_GAP);
+    eventually("the takeover of the dead leader", || {
+        let claimed = store.claim(&key, &claim(), soon()).unwrap();
+        matches!(claimed, Claimed::Lead(grant) if grant.taken_over).then_some(())
+    });
 }

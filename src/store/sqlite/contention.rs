@@ -25,6 +25,13 @@ const MAX_COMMIT_GAP: Duration = Duration::from_secs(2);
 /// How long a file counts as recently contended. A follower can wait this long without a write.
 const RECENT: Duration = Duration::from_secs(60);
 
+/// A write that begins this soon after a contended timeout continues the wait that timed out.
+const MAX_RETRY_GAP: Duration = Duration::from_secs(2);
+
+/// The limit on the time that a write inherits from earlier waits. It allows the takeover of a dead
+/// leader even if the timeouts never stop.
+const MAX_INHERITED_WAIT: Duration = Duration::from_secs(60);
+
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(8);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(400);
 
@@ -38,6 +45,10 @@ pub(super) struct Contention {
     until: AtomicU64,
     /// Whether the latest renewal or completion has failed.
     is_leader_overdue: AtomicBool,
+    /// The uptime at which the first write of the latest series of contended timeouts was queued.
+    series_start: AtomicU64,
+    /// The uptime until which a new write continues that series.
+    series_end: AtomicU64,
 }
 
 /// One reading of the data version. Only the readings of one connection can be compared.
@@ -63,6 +74,22 @@ impl Contention {
             self.until.store(previous.read_at + clock::span(MAX_COMMIT_GAP), Ordering::Relaxed);
         }
         Some(VersionSample { version, read_at })
+    }
+
+    /// Records the contended timeout of a write. Both arguments are uptimes.
+    pub fn record_timeout(&self, queued_at: u64, now: u64) {
+        self.series_start.store(self.waiting_since(queued_at), Ordering::Relaxed);
+        self.series_end.store(now + clock::span(MAX_RETRY_GAP), Ordering::Release);
+    }
+
+    /// Returns the uptime since which a write has waited, including the attempts that it may be
+    /// repeating. A leader's heartbeats may have been blocked for all of that time.
+    pub fn waiting_since(&self, queued_at: u64) -> u64 {
+        if queued_at >= self.series_end.load(Ordering::Acquire) {
+            return queued_at;
+        }
+        let earliest = queued_at.saturating_sub(clock::span(MAX_INHERITED_WAIT));
+        self.series_start.load(Ordering::Relaxed).clamp(earliest, queued_at)
     }
 
     pub fn set_leader_overdue(&self, is_overdue: bool) {
@@ -132,5 +159,19 @@ mod tests {
         assert_eq!(pause(), MIN_POLL_INTERVAL);
         contention.set_leader_overdue(false);
         assert_eq!(pause(), MAX_POLL_INTERVAL);
+    }
+
+    #[test]
+    fn retries_inherit_a_bounded_wait() {
+        let second = |count| clock::span(Duration::from_secs(count));
+        let contention = Contention::default();
+        contention.record_timeout(second(10), second(15));
+        contention.record_timeout(second(15), second(20));
+        assert_eq!(contention.waiting_since(second(21)), second(10));
+        assert_eq!(contention.waiting_since(second(23)), second(23));
+        contention.record_timeout(second(30), second(35));
+        assert_eq!(contention.waiting_since(second(35)), second(30));
+        contention.record_timeout(second(35), second(100));
+        assert_eq!(contention.waiting_since(second(100)), second(40));
     }
 }
