@@ -9,6 +9,8 @@ use crate::harness::{GATED, Site};
 
 /// A burst that outlasts the retries for an unavailable store.
 const BURST: Duration = Duration::from_secs(12);
+/// A stall that outlasts the claim during which the burst ends.
+const STALL: Duration = Duration::from_secs(4);
 
 fn site_with_file() -> Site {
     let site = Site::shared();
@@ -36,6 +38,14 @@ fn claim_and_result_outlast_a_burst() {
     site.run("", "echo done").assert_exit(0, "done\n").assert_no_stderr();
     leader.end().assert_no_stderr();
     site.run("--key report", GATED).assert_exit(0, "begin 2\nend 2\n");
+}
+
+#[test]
+fn job_runs_after_a_burst_that_ends_in_a_stall() {
+    let site = site_with_file();
+    let file = site.dir.join("jobs.db");
+    let _writer = BusyWriter::start_with_stall(file, BURST, STALL);
+    site.run("", "echo done").assert_exit(0, "done\n");
 }
 
 #[test]

@@ -20,6 +20,11 @@ pub struct BusyWriter {
 impl BusyWriter {
     /// Takes the lock, and writes until `duration` has passed or the writer is dropped.
     pub fn start(file: impl AsRef<Path>, duration: Duration) -> Self {
+        Self::start_with_stall(file, duration, Duration::ZERO)
+    }
+
+    /// Like [`start`](Self::start), but then keeps the lock for `stall` without committing.
+    pub fn start_with_stall(file: impl AsRef<Path>, duration: Duration, stall: Duration) -> Self {
         let connection = Connection::open(file).unwrap();
         connection.busy_timeout(MAX_WAIT).unwrap();
         let begin =
@@ -34,6 +39,7 @@ impl BusyWriter {
                 let commit = "INSERT INTO orders VALUES (1); COMMIT; BEGIN IMMEDIATE";
                 connection.execute_batch(commit).unwrap();
             }
+            thread::sleep(stall);
         });
         Self { stop, thread: Some(thread) }
     }
