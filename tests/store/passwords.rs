@@ -33,3 +33,18 @@ fn store_that_opens_nevertheless_does_not_name_its_host() {
     let store = PostgresStore::open(&format!("{url}?hostaddr=127.0.0.1&sslmode=disable")).unwrap();
     assert!(!format!("{store:?}").contains("sesame"), "{store:?}");
 }
+
+#[test]
+fn other_mistakes_keep_their_messages() {
+    let error = store::open("sqlite:///C:/data/keys.db").map(drop).unwrap_err();
+    assert!(error.to_string().contains("the slashes"), "{error}");
+    for (parameters, name) in [
+        ("password=x sslmod=require", "sslmod"),
+        ("password=x dbname=shop schema=public", "schema"),
+        ("password=open sesame=1", "a parameter"),
+        ("password = open sesame=1", "a parameter"),
+    ] {
+        let error = PostgresStore::open(&format!("host=127.0.0.1 {parameters}")).unwrap_err();
+        assert!(error.to_string().contains(&format!("{name} isn't known")), "{error}");
+    }
+}

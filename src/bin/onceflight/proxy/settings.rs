@@ -6,6 +6,7 @@
 
 use std::any::Any;
 use std::ffi::OsString;
+use std::net::Ipv6Addr;
 use std::time::Duration;
 
 use clap::parser::ValueSource;
@@ -203,10 +204,13 @@ fn is_free_text(parser: &Command, flag: &str) -> bool {
 
 /// Masks the credentials and the parameters of a store's URL.
 fn redact(url: &str) -> String {
-    if url.starts_with("sqlite:") || url == "memory:" {
-        return url.into();
-    }
     let (scheme, rest) = url.split_once(':').unwrap_or_default();
+    if scheme == "sqlite" || url == "memory:" {
+        return if may_contain_password(rest) { format!("{scheme}:***") } else { url.into() };
+    }
+    if !scheme.chars().all(|it| it.is_ascii_alphanumeric() || "+-._".contains(it)) {
+        return "***".into();
+    }
     let (address, query) = rest.split_once('?').map_or((rest, None), |(a, q)| (a, Some(q)));
     // An `@` after the `?` means that a password contains `@` or `?`. The password's position is
     // then unknown, so everything after the scheme is masked.
@@ -216,11 +220,20 @@ fn redact(url: &str) -> String {
     // A mistyped URL can have its password in a setting, or in the place of a port.
     let is_port =
         |text: &str| text.split([',', '/']).next().is_some_and(|port| port.parse::<u16>().is_ok());
-    let has_only_ports = host.contains('[') || host.split(':').skip(1).all(is_port);
+    let is_ipv6 =
+        |text: &str| text.split('%').next().is_some_and(|it| it.parse::<Ipv6Addr>().is_ok());
+    let has_only_ports =
+        host.split(['[', ']']).all(|part| is_ipv6(part) || part.split(':').skip(1).all(is_port));
     if !has_only_ports || host.contains('=') || host.contains("%40") {
         return format!("{scheme}:***");
     }
     format!("{scheme}://{credentials}{host}{}", if query.is_some() { "?***" } else { "" })
+}
+
+/// Returns whether the path of a SQLite file contains a second URL or a password setting.
+fn may_contain_password(path: &str) -> bool {
+    let path = path.to_ascii_lowercase();
+    ["://", "password=", "passwd=", "pass=", "pwd="].iter().any(|part| path.contains(part))
 }
 
 #[cfg(test)]
@@ -241,6 +254,10 @@ mod tests {
             ("postgres://db/shop&password=sesame", "postgres:***"),
             ("postgres://ada:sesame/shop", "postgres:***"),
             ("redis-cluster://[::1]:7000,cache:7001", "redis-cluster://[::1]:7000,cache:7001"),
+            ("sqlite:C:/ada@home/keys.db", "sqlite:C:/ada@home/keys.db"),
+            ("sqlite:keys.db,postgres://ada:sesame@db/shop", "sqlite:***"),
+            ("password=sesame host=::1", "***"),
+            ("postgres://[::1]/ada:sesame", "postgres:***"),
             ("postgres:host=db password=sesame", "postgres:***"),
         ] {
             assert_eq!(redact(url), redacted);
