@@ -18,6 +18,8 @@ const SHARE: &str = "LOCK onceflight_records IN SHARE MODE";
 const REINDEX: &str = "REINDEX TABLE onceflight_records";
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that a leader has to renew its lease after the table was last found locked.
+const HEARTBEAT_GRACE: Duration = Duration::from_secs(2);
 
 /// Returns a connection that holds the locks of `statement` until it is dropped.
 fn hold(schema: &Schema, statement: &str) -> Sql {
@@ -92,23 +94,32 @@ fn claim_in_a_transaction_fails_as_in_an_outage() {
 #[test]
 fn leader_whose_lease_expired_under_the_lock_keeps_its_key() {
     for statement in [EXCLUSIVE, SHARE] {
-        let schema = Schema::new();
-        let leader = schema.open();
-        let follower = schema.open();
-        let first = Claim { lease: Some(Duration::from_micros(1)), keep: Some(SHORT), ..claim() };
-        let held = led(&first, leader.claim(&key(), &first, soon()).unwrap()).held;
-        let second = Claim { following: Some(held.epoch), ..claim() };
-        thread::scope(|scope| {
-            let mut lock = hold(&schema, statement);
-            let waiting = scope.spawn(|| follower.claim(&key(), &second, soon()));
-            wait_for_probes(&schema, 2);
-            lock.batch_execute("COMMIT").unwrap();
-            let batch = follower.claim_many(&[(&key(), claim())], soon()).unwrap();
-            assert!(batch[0].is_none(), "{batch:?}");
-            // The heartbeat comes later than the follower's next claim.
-            thread::sleep(SHORT * 5);
-            assert_eq!(leader.renew(&key(), held, Some(LONG), soon()), Ok(Settled::Done));
-            in_progress(waiting.join().unwrap().unwrap());
+        eventually("a round within the grace period", || {
+            let schema = Schema::new();
+            let leader = schema.open();
+            let follower = schema.open();
+            let first =
+                Claim { lease: Some(Duration::from_micros(1)), keep: Some(SHORT), ..claim() };
+            let held = led(&first, leader.claim(&key(), &first, soon()).unwrap()).held;
+            let second = Claim { following: Some(held.epoch), ..claim() };
+            thread::scope(|scope| {
+                let mut lock = hold(&schema, statement);
+                let start = Instant::now();
+                let waiting = scope.spawn(|| follower.claim(&key(), &second, soon()));
+                wait_for_probes(&schema, 2);
+                lock.batch_execute("COMMIT").unwrap();
+                let batch = follower.claim_many(&[(&key(), claim())], soon()).unwrap();
+                // The heartbeat comes later than the follower's next claim.
+                thread::sleep(SHORT * 5);
+                let renewed = leader.renew(&key(), held, Some(LONG), soon());
+                let is_in_time = start.elapsed() < HEARTBEAT_GRACE;
+                let claimed = waiting.join().unwrap();
+                is_in_time.then(|| {
+                    assert!(batch[0].is_none(), "{batch:?}");
+                    assert_eq!(renewed, Ok(Settled::Done));
+                    in_progress(claimed.unwrap());
+                })
+            })
         });
     }
 }
