@@ -15,6 +15,7 @@ cd "$root/examples" || exit 1
 # shellcheck source=scripts/checks.sh
 . "$root/scripts/checks.sh"
 serves() { check "$1" timeout 300 python3 "$root/ffi-tests/languages/server_test.py" "${@:2}"; }
+serves_on_threads() { NO_THREADS=$work/no-threads serves "$1" env LD_PRELOAD="$work/no_threads.so" "${@:2}"; }
 round_trips() { check "$1" prints "all values are equal" timeout 300 "${@:2}"; }
 runs_once() { check "$1's finished work" prints "executions: 1" timeout 300 "${@:2}"; }
 
@@ -23,7 +24,8 @@ serves Node node node/server.js PORT
 round_trips "Node's values" node ../ffi-tests/languages/values.js
 runs_once Node node ../ffi-tests/languages/finished_work.js
 
-serves Ruby ruby ruby/server.rb PORT
+check "building no_threads.c" cc -Wall -Werror -shared -fPIC -o "$work/no_threads.so" ../ffi-tests/languages/no_threads.c
+serves_on_threads Ruby ruby ruby/server.rb PORT
 round_trips "Ruby's values" ruby ../ffi-tests/languages/values.rb
 runs_once Ruby ruby ../ffi-tests/languages/finished_work.rb
 
@@ -42,7 +44,7 @@ check "building Java" javac -d "$work" -cp /usr/share/java/jna.jar java/Once.jav
 serves Java java -cp "/usr/share/java/jna.jar:$work" Server PORT
 runs_once Java java -cp "/usr/share/java/jna.jar:$work" FinishedWork
 check "building C#" mcs -out:"$work/Server.exe" csharp/Once.cs csharp/Server.cs
-serves "C#" mono "$work/Server.exe" PORT
+serves_on_threads "C#" mono "$work/Server.exe" PORT
 check "building C#'s test" mcs -out:"$work/FinishedWork.exe" csharp/Once.cs ../ffi-tests/languages/FinishedWork.cs
 runs_once "C#" mono "$work/FinishedWork.exe"
 HAS_STORE=1 PHP_CLI_SERVER_WORKERS=8 serves PHP php -d ffi.enable=1 -S 127.0.0.1:PORT php/server.php

@@ -17,7 +17,15 @@ static class Server
         while (true)
         {
             var context = server.GetContext();
-            new Thread(() => Handle(context, exports)).Start(); // A waiting request blocks its thread.
+            try
+            {
+                new Thread(() => Handle(context, exports)).Start(); // A waiting request blocks its thread.
+            }
+            catch (SystemException) // A stampede can use up the threads for a while.
+            {
+                context.Response.StatusCode = 503;
+                context.Response.Close();
+            }
         }
     }
 

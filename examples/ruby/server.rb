@@ -9,7 +9,8 @@ ACCEPT_BACKOFF = 0.05
 exports = Table.new(ttl_ms: 60_000)
 server = TCPServer.new("127.0.0.1", ARGV.first)
 loop do
-  Thread.new(server.accept) do |client|
+  client = server.accept
+  Thread.new do
     size = client.gets.to_s[/bytes=(\w*)/, 1]
     nil until [nil, "\r\n"].include?(client.gets) # Skip the headers.
     begin
@@ -26,7 +27,8 @@ loop do
   ensure
     client.close
   end
-rescue SystemCallError => error # A stampede can use up the descriptors until its followers are served.
+rescue SystemCallError, ThreadError => error # A stampede can use up the descriptors or the threads for a while.
+  client&.close
   warn error.message
   sleep ACCEPT_BACKOFF
 end

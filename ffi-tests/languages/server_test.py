@@ -108,6 +108,16 @@ def stampede_that_uses_up_the_descriptors_does_not_stop_the_server(port, pid):
     assert export(port, 3002)[0] == 200
 
 
+def lack_of_threads_does_not_stop_the_server(port, switch):
+    """The server has preloaded no_threads.c. There are more clients than threads that it could reuse."""
+    switch.touch()
+    with ExitStack() as stack, suppress(ConnectionError):
+        for client in [stack.enter_context(send(port, "/export?bytes=3003")) for _ in range(2 * BURST)]:
+            client.recv(1)
+    switch.unlink()
+    assert export(port, 3003)[0] == 200
+
+
 def main():
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
@@ -130,6 +140,8 @@ def main():
         disconnected_client_does_not_stop_the_server(port)
         invalid_url_does_not_stop_the_server(port)
         stampede_that_uses_up_the_descriptors_does_not_stop_the_server(port, server.pid)
+        if "NO_THREADS" in os.environ:
+            lack_of_threads_does_not_stop_the_server(port, Path(os.environ["NO_THREADS"]))
     finally:
         os.killpg(server.pid, signal.SIGKILL)
         server.wait()
