@@ -4,8 +4,13 @@
 //! one of ours. A call stays on its thread, so the values are kept in thread-locals.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use crate::platform::clock::{Nanos, Timestamp};
+
+/// How long a call on a reused connection waits for data, unless its store allows more. A request
+/// that fails sooner has lost its connection.
+pub(super) const REUSED_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 thread_local! {
     static PRIORITY: Cell<Priority> = const { Cell::new(Priority::Ordinary) };
