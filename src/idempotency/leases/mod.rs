@@ -7,7 +7,7 @@
 //! | `driver.rs` | [`LeadDriver`] | turns calls into events, and makes the store calls that they require |
 //! | `handovers.rs` | `Handovers` | remembers the failed settlements that the table finishes for their leaders |
 //! | `heartbeat.rs` | [`Heartbeat`] | hands leads whose timer has fired to the driver, on worker threads |
-//! | `forwarder.rs` | forwards the responses of busy keys to followers in other processes |
+//! | `forwarder.rs` | `Forwarder` | forwards the responses of busy keys to followers in other processes |
 //! | `housekeeper.rs` | [`Housekeeper`] | purges expired records, and retries releases that have no owner any more |
 //! | `failure.rs`, `notes.rs` | | the auxiliary records with a failure message and an operator note |
 //!

@@ -1,12 +1,12 @@
-//! Requests and reads a copy for a follower that has missed a lead.
+//! Requests and reads a copy for a follower that has missed a lead. See `missed.rs`.
 
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Records;
 use crate::error::Error;
 use crate::idempotency::group::{SeenLead, Sequence};
+use crate::idempotency::missed::Records;
 use crate::idempotency::pool::{Lane, WorkerPool};
 use crate::idempotency::request::ClaimRequest;
 use crate::idempotency::table::StoreTable;
@@ -19,7 +19,7 @@ use crate::table::internal::Waker;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 0 } else { 750 });
 
 /// One caller's search for a copy. At most one of its checks is queued or running.
-pub(crate) struct MissedLeads {
+pub(super) struct MissedLeads {
     records: Records,
     pool: WorkerPool,
     state: Mutex<State>,
@@ -33,7 +33,7 @@ enum State {
 
 /// A response that is valid for the callers that began before `sequence`.
 #[derive(Clone)]
-pub(crate) struct Forwarded {
+pub(super) struct Forwarded {
     pub response: Response,
     pub sequence: Sequence,
 }
