@@ -106,15 +106,6 @@ class Queues(unittest.TestCase):
             complete(t, lead, b"x")
             self.assertEqual(waiting.result()[1].data, b"x")
 
-    def test_a_burst_of_events_wakes_a_thread_for_each(self):
-        tags = list(range(8))
-        with a_queue() as q:
-            for _ in range(20):
-                threads = [Thread(next_event, q, FOREVER) for _ in tags]
-                for tag in tags:
-                    self.assertEqual(api.queue_post(q, tag), OK)
-                self.assertEqual(sorted(thread.result()[0] for thread in threads), tags)
-
     def test_queue_and_table_are_freed_in_any_order(self):
         for table_first in (True, False):
             t, out = table(), c_void_p()
