@@ -1,7 +1,7 @@
 //! Keys that are requested without a pause.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use onceflight::ErrorKind;
 use onceflight::idempotency::Builder;
@@ -89,6 +89,46 @@ fn leader_of_a_busy_key_does_not_wait_for_its_check() {
     one.begin("k").lead().complete(response(2)).unwrap();
     assert_eq!(0, one.flaky.ended(Operation::Read));
     check.open();
+}
+
+#[test]
+fn lead_after_following_another_process_checks_for_a_request() {
+    let [one, two] = processes(uncached);
+    // On a loaded machine, the lead may begin too late for its key to count as busy.
+    let has_checked = (0..MANY).any(|key| {
+        let key = key.to_string();
+        let lead = one.begin(&key).lead();
+        let claim = two.flaky.hold_next_reply(Operation::Claim);
+        thread::scope(|scope| {
+            scope.spawn(|| two.begin_waiting(&key).shared());
+            claim.wait_arrived(1);
+            lead.complete(response(1)).unwrap();
+            claim.open();
+        });
+        two.begin(&key).lead().complete(response(2)).unwrap();
+        pass(SHORT);
+        two.flaky.begun(Operation::Read) > 0
+    });
+    assert!(has_checked);
+}
+
+#[test]
+fn slow_check_postpones_the_next_one() {
+    const DELAY: Duration = Duration::from_millis(100);
+    let [one] = processes(uncached);
+    let lead_until_check = |number| {
+        wait_until("a check for a request", || {
+            one.begin("k").lead().complete(response(1)).unwrap();
+            one.flaky.begun(Operation::Read) >= number
+        });
+    };
+    let check = one.flaky.hold_next(Operation::Read);
+    let start = Instant::now();
+    lead_until_check(1);
+    pass(DELAY);
+    check.open();
+    lead_until_check(2);
+    assert!(start.elapsed() > 9 * DELAY);
 }
 
 /// Starts callers while the first read is held back, and returns how many reads they make.

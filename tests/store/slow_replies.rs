@@ -219,6 +219,34 @@ fn heartbeat_overtakes_other_calls() {
 }
 
 #[test]
+fn batched_heartbeat_overtakes_other_calls() {
+    let setup = Setup::new();
+    let table = setup.open(options().lease(Duration::from_secs(4)));
+    let mut is_renewed = false;
+    table.run_many(["k", "l"], |keys| {
+        is_renewed = setup.is_renewed_beside_a_long_queue(&table);
+        vec![receipt(); keys.len()]
+    });
+    assert!(is_renewed);
+}
+
+#[test]
+fn due_completion_overtakes_other_calls() {
+    let setup = Setup::new();
+    let table = setup.open(options().lease(Duration::from_secs(1)).heartbeat(false));
+    // On a loaded machine, many calls can end before a completion has joined the queue.
+    let leads = ["a", "b", "c"].map(|key| lead(&table, key));
+    let has_overtaken = setup.with_long_queue(&table, |calls| {
+        leads.into_iter().any(|lead| {
+            let before = calls.load(Ordering::Relaxed);
+            lead.complete(receipt()).unwrap();
+            calls.load(Ordering::Relaxed) - before < CALLERS / 2
+        })
+    });
+    assert!(has_overtaken);
+}
+
+#[test]
 fn wait_for_a_connection_is_no_part_of_the_lease() {
     // A heartbeat is due after a quarter of the lease, and that is also its timeout.
     const QUARTER: Duration = Duration::from_secs(4);
