@@ -85,21 +85,28 @@ impl Contention {
     /// Returns the uptime since which a write has waited, including the attempts that it may be
     /// repeating. A leader's heartbeats may have been blocked for all of that time.
     pub fn waiting_since(&self, queued_at: u64) -> u64 {
-        if queued_at >= self.series_end.load(Ordering::Acquire) {
+        if self.is_first_attempt(queued_at) {
             return queued_at;
         }
         let earliest = queued_at.saturating_sub(clock::span(MAX_INHERITED_WAIT));
         self.series_start.load(Ordering::Relaxed).clamp(earliest, queued_at)
     }
 
+    fn is_first_attempt(&self, queued_at: u64) -> bool {
+        queued_at >= self.series_end.load(Ordering::Acquire)
+    }
+
     pub fn set_leader_overdue(&self, is_overdue: bool) {
         self.is_leader_overdue.store(is_overdue, Ordering::Relaxed);
     }
 
-    /// Returns a writer's [`poll_interval`]. A process with an overdue leader does not slow down,
-    /// because its work would be repeated, whereas a claim has not started any.
-    pub fn writer_pause(&self, previous: Duration, delay: Duration) -> Duration {
-        if self.is_leader_overdue.load(Ordering::Relaxed) {
+    /// Returns the [`poll_interval`] of a write that was queued at the uptime `queued_at`.
+    ///
+    /// A first attempt does not slow down, because it would miss the short gaps between an
+    /// application's long transactions. Neither does a process with an overdue leader, because its
+    /// work would be repeated, whereas a claim has not started any.
+    pub fn writer_pause(&self, queued_at: u64, previous: Duration, delay: Duration) -> Duration {
+        if self.is_first_attempt(queued_at) || self.is_leader_overdue.load(Ordering::Relaxed) {
             MIN_POLL_INTERVAL
         } else {
             poll_interval(previous, delay)
@@ -152,9 +159,11 @@ mod tests {
     }
 
     #[test]
-    fn overdue_leader_is_not_slowed_down() {
+    fn first_attempt_and_overdue_leader_are_not_slowed_down() {
         let contention = Contention::default();
-        let pause = || contention.writer_pause(Duration::ZERO, Duration::MAX);
+        let pause = || contention.writer_pause(1, Duration::ZERO, Duration::MAX);
+        assert_eq!(pause(), MIN_POLL_INTERVAL);
+        contention.record_timeout(0, 1);
         contention.set_leader_overdue(true);
         assert_eq!(pause(), MIN_POLL_INTERVAL);
         contention.set_leader_overdue(false);
