@@ -77,6 +77,29 @@ fn key_that_is_not_busy_takes_one_claim_and_one_completion() {
     assert_eq!(2 * (MANY + 1), one.flaky.all_begun());
 }
 
+/// These are the calls of Python's locks.
+#[test]
+fn leads_that_may_recover_neither_request_nor_write_copies() {
+    let [one, two] = processes(uncached);
+    let acquire = || one.request("k").recover().begin().lead();
+    let first = acquire();
+    let claims = [(); 2].map(|()| two.flaky.hold_next_reply(Operation::Claim));
+    thread::scope(|scope| {
+        scope.spawn(|| two.request("k").recover().timeout(MAX_WAIT).begin().shared());
+        claims[0].wait_arrived(1);
+        first.complete(response(1)).unwrap();
+        let second = acquire();
+        claims[0].open();
+        claims[1].wait_arrived(1);
+        claims[1].open();
+        // The pauses let any background call begin.
+        pass(SHORT);
+        second.complete(response(2)).unwrap();
+        pass(SHORT);
+    });
+    assert_eq!([0, 0], [&one, &two].map(|process| process.flaky.begun(Operation::Read)));
+}
+
 #[test]
 fn leader_of_a_busy_key_does_not_wait_for_its_check() {
     let [one] = processes(uncached);

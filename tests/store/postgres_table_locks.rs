@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use onceflight::store::{Claim, Settled, Store};
+use onceflight::idempotency::Begin;
+use onceflight::store::{Claim, Response, Settled, Store};
 use onceflight::{ErrorKind, IdempotencyTable};
 use postgres::Client as Sql;
 
+use crate::flaky::{Flaky, Operation};
 use crate::harness::*;
 use crate::postgres_server::{Schema, key};
 
@@ -44,7 +46,7 @@ fn wait_for_probes(schema: &Schema, count: usize) {
 #[test]
 fn claim_fails_as_in_an_outage() {
     for (statement, timeout) in
-        [(REINDEX, Duration::ZERO), (SHARE, Duration::ZERO), (EXCLUSIVE, MAX_WAIT / 2)]
+        [(REINDEX, Duration::ZERO), (SHARE, Duration::ZERO), (EXCLUSIVE, 2 * STORE_TIMEOUT)]
     {
         let schema = Schema::new();
         let builder = IdempotencyTable::builder().store_timeout(STORE_TIMEOUT);
@@ -52,6 +54,51 @@ fn claim_fails_as_in_an_outage() {
         let _lock = hold(&schema, statement);
         failed(table.request("report").timeout(timeout).begin());
     }
+}
+
+/// Runs `call` under a lock that ends after two of the table's claims or reads have failed.
+fn outlast_lock(statement: &str, call: impl FnOnce(&IdempotencyTable) + Send) {
+    let schema = Schema::new();
+    let store = Flaky::wrap(Arc::new(schema.open()));
+    let builder = IdempotencyTable::builder().store_timeout(2 * STORE_TIMEOUT);
+    let table = builder.over(store.clone()).unwrap();
+    thread::scope(|scope| {
+        let _lock = hold(&schema, statement);
+        let caller = scope.spawn(|| call(&table));
+        eventually_slow("two failed calls", || {
+            assert!(!caller.is_finished(), "the caller should still wait");
+            (store.ended(Operation::Claim) + store.ended(Operation::Read) >= 2).then_some(())
+        });
+    });
+}
+
+#[test]
+fn claim_without_a_timeout_outlasts_the_lock() {
+    outlast_lock(REINDEX, |table| {
+        table.request("report").run(|| Response::new(200, b"made")).unwrap();
+    });
+}
+
+#[test]
+fn batch_without_a_timeout_outlasts_the_lock() {
+    outlast_lock(EXCLUSIVE, |table| {
+        let work = |count| vec![Response::new(200, b"made"); count];
+        for outcome in table.run_many(["a", "b"], |keys| work(keys.len())) {
+            outcome.unwrap();
+        }
+    });
+}
+
+#[test]
+fn stale_response_is_served_under_a_lock_that_allows_reads() {
+    let schema = Schema::new();
+    let builder = || IdempotencyTable::builder().ttl(LONG).stale_for(LONG).renew_before(LONG);
+    let first = builder().over(Arc::new(schema.open())).unwrap();
+    first.request("page").run(|| Response::new(200, b"stale")).unwrap();
+    let table = builder().store_timeout(2 * STORE_TIMEOUT).over(Arc::new(schema.open())).unwrap();
+    let _lock = hold(&schema, SHARE);
+    let begun = table.request("page").timeout(MAX_WAIT).begin().unwrap();
+    assert!(matches!(begun, Begin::Replayed(response) if response.data() == b"stale"));
 }
 
 #[test]

@@ -39,8 +39,8 @@ const TRANSACTION_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a leader has to reconnect and renew its lease after the table was last found locked.
 const HEARTBEAT_GRACE: Duration = Duration::from_secs(2);
 
-const LOCKED: &str = "the table of onceflight is locked, as by REINDEX, VACUUM FULL or a \
-    migration; try again when that has ended";
+const LOCKED: &str = "the table of onceflight is locked or was recently, as by REINDEX, \
+    VACUUM FULL or a migration; try again when that has ended";
 
 /// What the connections of one store know about the lock on its table.
 #[derive(Default)]
@@ -85,7 +85,7 @@ impl PostgresStore {
     ) -> Result<SqlReply<Row>, Error> {
         loop {
             let error = match send() {
-                Err(error) if is_locked_error(&error) => error,
+                Err(error) if error.is_table_locked() => error,
                 Ok(reply) if self.awaits_heartbeat(statement, &reply) => {
                     locked_error(&self.server.name)
                 }
@@ -100,6 +100,16 @@ impl PostgresStore {
                 return Ok(Vec::new().into());
             }
         }
+    }
+
+    /// Replaces the error of a call that has reached its deadline while the table was locked. Such a
+    /// call may have been waiting for a reply, or for a connection that another blocked call holds.
+    pub(super) fn explain_late_error(&self, error: Error, deadline: Instant) -> Error {
+        let is_late = error.kind() == ErrorKind::Store && Instant::now() >= deadline;
+        if is_late && !error.is_table_locked() && self.server.table_lock.is_in_grace_period() {
+            return locked_error(&self.server.name).with_source_of(&error);
+        }
+        error
     }
 
     /// Replaces a lock timeout in the caller's transaction, if the table is locked. The error has
@@ -133,7 +143,7 @@ impl PostgresStore {
             if Instant::now() >= deadline {
                 return false;
             }
-            if !self.probe_table(deadline).is_err_and(|error| is_locked_error(&error)) {
+            if !self.probe_table(deadline).is_err_and(|error| error.is_table_locked()) {
                 return Instant::now() < deadline;
             }
         }
@@ -153,10 +163,5 @@ fn has_expired_lease(row: &Row) -> bool {
 }
 
 fn locked_error(server: &str) -> Error {
-    Error::store(format!("{server}: {LOCKED}"))
-}
-
-/// Returns whether a statement has failed because the table is locked.
-pub(super) fn is_locked_error(error: &Error) -> bool {
-    error.to_string().ends_with(LOCKED)
+    Error::store(format!("{server}: {LOCKED}")).with_table_locked()
 }
