@@ -136,8 +136,10 @@ fn heartbeats_stop_after_max_lead() {
     let late = one.begin("k").lead();
     one.flaky.wait_ended(Operation::Renew, 1);
     thread::scope(|scope| {
-        let here = follow(scope, &one, "k");
-        let there = scope.spawn(|| two.begin_waiting("k"));
+        // On a loaded machine, the lease may end before the local caller has joined the queue.
+        let [here, there] = [&one, &two].map(|process| {
+            scope.spawn(|| process.request("k").lease(LONG).timeout(MAX_WAIT).begin())
+        });
         // One follower takes over and completes, and the other gets its response.
         for waiting in [here, there] {
             scope.spawn(|| match waiting.join().unwrap() {
