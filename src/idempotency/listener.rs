@@ -370,4 +370,28 @@ mod tests {
         }
         listener.close();
     }
+
+    /// Subscribes to a listener that stays in `phase`, because it has no thread.
+    fn subscribe_in(phase: ListenerPhase) -> Subscription {
+        let store = Arc::new(MemoryStore::new());
+        let listener = Listener::new(store, Duration::MAX, MIN_BACKOFF, WorkerPool::default());
+        listener.0.state.lock().phase = phase;
+        listener.subscribe(RecordKey::new("s", "k").unwrap().id(), None).unwrap()
+    }
+
+    /// The leader may have settled between the caller's claim and its subscription.
+    #[test]
+    fn new_subscriber_is_woken_unless_the_listener_is_starting() {
+        assert!(subscribe_in(ListenerPhase::Listening).take_notification());
+        assert!(subscribe_in(ListenerPhase::Disconnected).take_notification());
+        assert!(!subscribe_in(ListenerPhase::Starting).take_notification());
+    }
+
+    #[test]
+    fn subscriber_polls_often_only_while_the_listener_is_disconnected() {
+        let safety_poll = clock::from_now(SAFETY_POLL_INTERVAL);
+        assert!(subscribe_in(ListenerPhase::Listening).next_poll(None) >= safety_poll);
+        let poll = subscribe_in(ListenerPhase::Disconnected).next_poll(None);
+        assert!(poll <= clock::from_now(MIN_BACKOFF));
+    }
 }

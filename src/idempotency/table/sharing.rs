@@ -51,3 +51,27 @@ fn connection_id(url: &str) -> Fingerprint {
     parts.extend(changed.map(|time| format!("{time:?}")));
     Fingerprint::of(parts)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::idempotency::pool::WorkerPool;
+    use crate::store::MemoryStore;
+
+    /// Otherwise a table whose server is full would use the records of another server.
+    #[test]
+    fn open_store_is_found_only_by_its_own_url() {
+        let open = ["test://first", "test://second"].map(|url| {
+            let store = Arc::new(MemoryStore::new());
+            let listener =
+                Listener::new(store, Duration::MAX, Duration::MAX, WorkerPool::default());
+            (url, share(url, listener))
+        });
+        for (url, listener) in &open {
+            assert!(Arc::ptr_eq(&store(url).unwrap(), &listener.store()), "{url}");
+        }
+        assert!(store("test://third").is_none());
+    }
+}
