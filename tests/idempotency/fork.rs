@@ -4,8 +4,10 @@ use std::io;
 use std::process::{Command, ExitStatus};
 use std::thread;
 
+use onceflight::asynchronous::StoreBegin;
 use onceflight::store::MemoryStore;
 use onceflight::{ErrorKind, Stats};
+use pollster::block_on;
 
 use crate::support::*;
 
@@ -33,6 +35,9 @@ fn forks() {
     let (one, two) = (one.unwrap(), two.unwrap());
     one.begin("done").lead().complete(response(1)).unwrap();
     let mut leads = ["k", "l", "m"].map(|key| Some(one.begin(key).lead()));
+    let Ok(StoreBegin::Lead(async_lead)) = block_on(one.request("async").begin_async()) else {
+        panic!("the key is vacant")
+    };
     // A watcher starts the last of the table's threads.
     let elsewhere = two.begin("n").lead();
     assert_eq!(ErrorKind::Timeout, kind(one.begin_timeout("n", SHORT)));
@@ -57,6 +62,8 @@ fn forks() {
         assert!(refused.lead.is_none());
         assert_eq!(ErrorKind::Forked, kind(second.cancel()));
         drop(third);
+        // The child has none of the worker threads that run such a call in the parent.
+        assert_eq!(ErrorKind::Forked, kind(block_on(async_lead.renew(LONG))));
         one.close();
         drop(three.take());
         assert_eq!(calls, one.flaky.all_begun());

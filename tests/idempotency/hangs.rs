@@ -228,6 +228,16 @@ fn record_that_stays_locked_is_logged_and_names_no_limit() {
 }
 
 #[test]
+fn callers_that_time_out_during_their_claim_are_logged_once() {
+    let log = LongWaits::capture();
+    let [one, two] = processes(logging);
+    let _lead = one.begin("k").lead();
+    only_line(&log, REMOTE, || {
+        assert_eq!(kind(two.begin_timeout("k", Duration::from_nanos(1))), ErrorKind::Timeout);
+    });
+}
+
+#[test]
 fn callers_with_a_zero_timeout_are_not_logged() {
     let log = LongWaits::capture();
     let all = processes::<2>(logging);

@@ -6,6 +6,7 @@
 //! test.
 
 mod at_most_once;
+mod batches;
 mod busy_keys;
 #[cfg(all(feature = "capi", feature = "sqlite"))]
 mod c_abi;

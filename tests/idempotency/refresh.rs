@@ -320,3 +320,21 @@ fn free_key_does_not_wait_for_busy_batches() {
     });
     assert_eq!(one.begin("k").replayed(), 2);
 }
+
+/// Otherwise a caller that arrives during an outage would wait for two store timeouts.
+#[test]
+fn failure_of_a_shared_read_reaches_later_callers() {
+    let [one] = processes(|table| always_stale(table).store_timeout(MAX_WAIT).lease(LONG));
+    one.run("k", || response(1)).unwrap();
+    let _refresh = one.begin("k").lead();
+    let gate = one.flaky.hold_next(Operation::Read);
+    thread::scope(|scope| {
+        let reader = scope.spawn(|| one.begin_waiting("k"));
+        gate.wait_arrived(1);
+        let follower = follow(scope, &one, "k");
+        gate.fail_all();
+        for caller in [reader, follower] {
+            assert_eq!(kind(caller.join().unwrap()), ErrorKind::Store);
+        }
+    });
+}

@@ -8,8 +8,8 @@ use onceflight::store::Response;
 use onceflight::{ErrorKind, IdempotencyTable};
 
 use crate::hangs::{LOCAL, LOG_WAIT_AFTER, PATIENCE, only_line};
-use crate::logs::LongWaits;
-use crate::support::kind;
+use crate::logs::{LongWaits, count_during};
+use crate::support::{kind, pass};
 
 struct Ledger {
     path: std::path::PathBuf,
@@ -138,4 +138,20 @@ fn hung_transaction_is_logged_once_and_names_no_limit() {
         );
     });
     assert!(!line.contains("the option"), "{line}");
+}
+
+#[test]
+fn repeated_replays_are_not_logged_as_a_wait() {
+    let _log = LongWaits::capture();
+    let ledger = Ledger::new();
+    let url = format!("sqlite:{}", ledger.path.display());
+    let table = IdempotencyTable::builder().log_wait_after(LOG_WAIT_AFTER).open(&url).unwrap();
+    assert!(pay(&ledger, &table, "k"));
+    let replay = || {
+        for _ in 0..20 {
+            assert!(!pay(&ledger, &table, "k"));
+            pass(LOG_WAIT_AFTER / 10);
+        }
+    };
+    assert_eq!(count_during("another process leads", replay), 0);
 }
