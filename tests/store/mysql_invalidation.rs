@@ -1,5 +1,6 @@
 //! A crash of MariaDB undoes no `forget` or `evict` that has returned.
 
+use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
@@ -62,6 +63,29 @@ fn forget_deletes_a_restored_record_after_it_has_seen_a_successor() {
         let successor = claim();
         led(&successor, store.claim(key, &successor, soon()).expect("a claim"));
     });
+}
+
+/// The newer epoch belongs to work that began during the call, so its response is not outdated.
+#[test]
+fn forget_keeps_a_record_that_replaces_the_one_it_has_seen() {
+    const WRITER: &str = "SELECT id FROM information_schema.processlist
+        WHERE db = database() AND id != connection_id() AND info REGEXP 'UPDATE onceflight_records'";
+    let database = Database::new();
+    let store = Client(Arc::new(database.open()));
+    let key = RecordKey::new("scope", "key").expect("a short scope");
+    let held = store.lead(&key, &claim()).held;
+    assert_eq!(store.complete(&key, held, b"done", LONG), Settled::Done);
+
+    let mut admin = database.connect();
+    let replace = "BEGIN; UPDATE onceflight_records SET epoch = epoch + 1 WHERE scope = 'scope'";
+    admin.query_drop(replace).expect("a lock");
+    thread::scope(|scope| {
+        let forget = scope.spawn(|| store.forget(&key));
+        let _: u64 = eventually("a write", || admin.query_first(WRITER).expect("sessions"));
+        admin.query_drop("COMMIT").expect("no error");
+        assert!(!forget.join().unwrap());
+    });
+    assert_eq!(store.record(&key).epoch, held.epoch + 1);
 }
 
 /// Forgets a completed record and calls `change`. Another `forget` then reads the record, and a

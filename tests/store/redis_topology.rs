@@ -1,5 +1,6 @@
 //! Redis Cluster: slot migration and failover.
 
+use std::collections::HashSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -250,6 +251,16 @@ fn promoted_replica_keeps_replicated_records() {
     let mut notification = None;
     listener.wait(soon(), &mut |it| notification = Some(it)).expect("a notification");
     assert_eq!(notification, Some(store::Heard::Record(key.id())));
+}
+
+/// Tables group heartbeats and batches by this number, so that a frozen node delays only its keys.
+#[test]
+fn each_primary_has_its_own_server_number() {
+    let world = World::new(&REDIS_CLUSTER);
+    let store = world.store();
+    store.read(&world.key("k")); // This call fetches the slot map.
+    let servers: HashSet<_> = (0..100).map(|number| store.0.server_of(&key(number))).collect();
+    assert_eq!(servers.len(), world.url.split(',').count());
 }
 
 #[test]

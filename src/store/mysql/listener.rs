@@ -187,3 +187,44 @@ impl News for MysqlListener {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(number: usize) -> RecordId {
+        RecordId((number as u128).to_be_bytes())
+    }
+
+    #[test]
+    fn listener_wakes_all_callers_only_if_it_has_missed_ended_waits() {
+        let mut listener = MysqlListener {
+            connection: ProcessLocal::new(None),
+            waits: Arc::default(),
+            reported: 0,
+            last_poll: (0, 0),
+        };
+        let mut state = State::default();
+        let mut end_waits = |count| {
+            (0..count).for_each(|number| state.end(id(number)));
+            let mut notifications = Vec::new();
+            assert!(listener.collect_ended(&state, &mut notifications));
+            notifications
+        };
+        assert_eq!(end_waits(1), [Heard::Record(id(0))]);
+        assert_eq!(end_waits(MAX_ENDED_WAITS + 1), [Heard::Any]);
+        assert_eq!(state.ended.len(), MAX_ENDED_WAITS);
+    }
+
+    #[test]
+    fn expired_waits_are_removed_before_the_map_grows() {
+        const EXPIRED: Timestamp = 0;
+        let mut active = HashMap::with_capacity(8);
+        let capacity = active.capacity();
+        active.extend((0..capacity).map(|number| (id(number), (1, EXPIRED))));
+        let waits = MysqlWaits::default();
+        waits.state.lock().active = active;
+        waits.begin(id(capacity), 1);
+        assert_eq!(waits.state.lock().active.len(), 1);
+    }
+}
