@@ -188,4 +188,13 @@ mod tests {
             assert_eq!(of(body), HttpCall::Plain, "{body}");
         }
     }
+
+    /// An ordinary API may name a resource by `id` alone, and a long body is too costly to parse.
+    #[test]
+    fn body_without_a_marker_or_beyond_the_limit_is_plain() {
+        let of = |body: &str| HttpCall::of(b"application/json", body.as_bytes());
+        assert_eq!(of(r#"{"id":"4f2c"}"#), HttpCall::Plain);
+        let long = " ".repeat(MAX_CALL_LEN) + r#"{"query":"{ a }"}"#;
+        assert_eq!(of(&long), HttpCall::Plain);
+    }
 }

@@ -28,6 +28,9 @@ mod checkpoints;
 #[cfg(feature = "sqlite")]
 mod crash_notes;
 mod credentials;
+#[path = "../idempotency/flaky.rs"]
+#[allow(dead_code, reason = "these tests need only some of the faults")]
+mod flaky;
 mod handlers;
 #[cfg(feature = "sqlite")]
 mod operators;

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use http::{Request, Response};
 use onceflight::IdempotencyTable;
 use onceflight::http::{Builder, Idempotency};
-use onceflight::store::{RecordState, Store};
+use onceflight::store::{MemoryStore, RecordState, Store};
 
+use crate::flaky::{Fault, Flaky, Operation};
 use crate::support::{execution, over_stores, problem, request, response_with};
 
 pub const KEY: &str = "6f1c0a52-93be-4d07-a1c4-0e5b7d28f936";
@@ -284,4 +285,16 @@ fn request_lost_by_an_earlier_release_runs_under_the_shared_name() {
         panic!("the key is free")
     };
     assert_eq!(["ada", "renewed"].map(|it| send(&server, it, 201)), ["executed", "carried-out"]);
+}
+
+#[test]
+fn failed_write_of_the_copy_does_not_delay_the_response() {
+    let flaky = Flaky::over(&MemoryStore::new());
+    let server = Idempotency::builder().over(IdempotencyTable::over(flaky.clone()).unwrap());
+    // The shared record is completed before its copy.
+    flaky.hold_next(Operation::Complete).open();
+    flaky.next(Operation::Complete, Fault::Fail);
+    assert_eq!(send(&server, "ada", 201), "executed");
+    assert_eq!(flaky.begun(Operation::Complete), 2, "no write should be retried");
+    assert_eq!(send(&server, "ada", 201), "replayed");
 }

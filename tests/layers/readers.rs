@@ -217,6 +217,7 @@ fn leaving_reader_drops_its_waker_outside_the_lock() {
         let mut one = all.remove(0).await.unwrap().unwrap().into_body();
         let other = all.remove(0).await.unwrap().unwrap().into_body();
         let task = Arc::new(Task(Mutex::new(Some(other))));
+        let weak_task = Arc::downgrade(&task);
         let waker = Waker::from(task);
         assert!(Pin::new(&mut one).poll_frame(&mut Context::from_waker(&waker)).is_pending());
         drop(waker);
@@ -226,5 +227,6 @@ fn leaving_reader_drops_its_waker_outside_the_lock() {
             done.send(()).unwrap();
         });
         is_done.recv_timeout(crate::support::MAX_WAIT).expect("it isn't stuck");
+        assert_eq!(weak_task.strong_count(), 0, "the fetch should not keep the waker");
     });
 }

@@ -337,6 +337,36 @@ fn public_path_overrides_only_no_store_and_no_cache() {
 }
 
 #[test]
+fn order_of_headers_does_not_matter() {
+    let ada = [("accept", "text/html"), ("accept-language", "de")];
+    let bob = [ada[1], ada[0]];
+    let mut setup = Setup::new(|layer| layer);
+    run(async {
+        let _ada = setup.send(request("GET", "/a", &ada, ""), Step::Leads).await;
+        let bob = setup.send(request("GET", "/a", &bob, ""), Step::Waits).await;
+        setup.calls.next().await.respond(200, &[("vary", "Accept, Accept-Language")], "hello");
+        assert_eq!(read(bob).await.text, "hello");
+    });
+}
+
+/// A page may set a cookie for a new visitor, and still be shareable among the others.
+#[test]
+fn followers_share_a_retry_after_the_private_page_of_another_visitor() {
+    let mut setup = ignoring_visits();
+    run(async {
+        let ada = setup.send(visit("/a", "visits=1"), Step::Leads).await;
+        let first = setup.send(visit("/a", "visits=2"), Step::Waits).await;
+        let second = setup.send(visit("/a", "visits=2"), Step::Waits).await;
+        setup.calls.next().await.respond(200, &[("set-cookie", "sid=ada")], "ada's");
+        assert_eq!([setup.step().await, setup.step().await], [Step::Leads, Step::Waits]);
+        setup.calls.next().await.respond(200, &[], "shared");
+        for (pending, text) in [(ada, "ada's"), (first, "shared"), (second, "shared")] {
+            assert_eq!(read(pending).await.text, text);
+        }
+    });
+}
+
+#[test]
 fn sessions_are_separated_after_two_private_pages() {
     let mut setup = ignoring_visits();
     run(async {
