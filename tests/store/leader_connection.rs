@@ -81,6 +81,18 @@ fn leader_closes_the_last_connection_of_a_redis_cluster() {
     assert_leader_closes_the_last_connection(&url, &nodes, "cluster_connections", 4);
 }
 
+/// Followers can poll instead, so the remaining connections are left to other processes.
+#[test]
+fn listener_takes_no_connection_of_a_nearly_full_server() {
+    let redis = limited_redis();
+    // A MySQL user is named after its limit, so each test of this process needs another one.
+    for url in [limited_postgres_role(LIMIT), limited_mysql_user(LIMIT - 1), redis.url()] {
+        let listener = store::open(&url).unwrap().listen(soon());
+        let error = listener.map(drop).expect_err(&url);
+        assert!(error.to_string().contains("no connection to spare"), "{url}: {error}");
+    }
+}
+
 #[test]
 fn batch_keeps_a_connection() {
     let server = limited_redis();
