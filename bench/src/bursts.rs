@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 
 use crate::contestant::Bench;
 use crate::keys::{Key, Short};
-use crate::machine::{self, NoiseMonitor};
+use crate::machine;
 use crate::plan::Plan;
 use crate::replay;
 use crate::report::{Report, Table};
-use crate::rounds::{self, Sample};
+use crate::rounds;
 
 const CONTESTANTS: [&str; 3] = ["onceflight", "quick_cache", "moka"];
 
@@ -26,10 +26,10 @@ const BURST: usize = 512;
 /// whichever library it called.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// The measuring time of one contestant in one round, in milliseconds.
-const ROUND_MS: u64 = 1000;
+/// A turn covers many of the scheduler's time slices.
+const TURN: Duration = Duration::from_millis(100);
 
-const MAX_ROUNDS: usize = 5;
+const ROUND_MS: u64 = 3000;
 const PERCENTILE: f64 = 0.95;
 
 pub fn run(plan: &Plan, report: &mut Report) {
@@ -37,12 +37,13 @@ pub fn run(plan: &Plan, report: &mut Report) {
     entries.retain(|entry| CONTESTANTS.contains(&entry.name));
     let instances = replay::filled(entries, 1);
     let names = instances.iter().map(|(name, _)| *name).collect();
-    // Passing one thread skips the check of the core-to-core latency, which is small beside a lost
-    // time slice, and would discard many rounds of this length.
-    let rounds = rounds::take(plan.rounds.min(MAX_ROUNDS), 1, names, |contestant| {
-        let (_, instance) = &instances[contestant];
-        measure(&**instance, plan.time(ROUND_MS))
-    });
+    let rounds = rounds::take_turns(
+        plan.rounds,
+        plan.time(ROUND_MS),
+        names,
+        |contestant| turn(&*instances[contestant].1),
+        slow_burst,
+    );
     let table = Table {
         benchmark: "burst-p95",
         title: "p95 of a burst of hits on one key while the cores are busy",
@@ -56,22 +57,25 @@ pub fn run(plan: &Plan, report: &mut Report) {
 }
 
 /// Returns the percentile of the bursts' durations, in µs.
-fn measure(contestant: &dyn Bench<Short>, time: Duration) -> Sample {
+fn slow_burst(turns: &[Vec<Duration>]) -> f64 {
+    let mut durations = turns.concat();
+    durations.sort_unstable();
+    rounds::percentile(&durations, PERCENTILE).as_secs_f64() * 1e6
+}
+
+/// Returns the duration of each burst.
+fn turn(contestant: &dyn Bench<Short>) -> Vec<Duration> {
     let cores = machine::cores();
     let keys = [Short::nth(0); BURST];
     let burst = || contestant.replays(&keys);
     let stop = AtomicBool::new(false);
-    let monitor = NoiseMonitor::start();
-    let mut durations = thread::scope(|scope| {
+    thread::scope(|scope| {
         scope.spawn(|| occupy(cores[cores.len() - 1], &stop, burst));
         scope.spawn(|| occupy(cores[0], &stop, spin_loop));
-        let durations = scope.spawn(|| time_bursts(cores[0], time, burst)).join();
+        let durations = scope.spawn(|| time_bursts(cores[0], TURN, burst)).join();
         stop.store(true, Ordering::Relaxed);
         durations.expect("a burst panicked")
-    });
-    durations.sort_unstable();
-    let slow = rounds::percentile(&durations, PERCENTILE);
-    Sample { figures: vec![slow.as_secs_f64() * 1e6], noise: monitor.noise() }
+    })
 }
 
 /// Repeats `work` on a core until `stop` is set.

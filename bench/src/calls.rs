@@ -14,16 +14,13 @@ use crate::keys::{Key, Short};
 use crate::plan::Plan;
 use crate::replay::{HOT, TTL, hot_sequences};
 use crate::report::{Report, Table};
-use crate::{rounds, workers};
+use crate::workers;
 
 /// The number of calls between clock reads.
 const BATCH: usize = 256;
 
 /// The capacity of each cache. It holds all hot keys, even though its shards fill unevenly.
 const CAPACITY: u64 = 10_000;
-
-/// The measuring time of one contestant in one round, in milliseconds.
-const ROUND_MS: u64 = 20;
 
 /// Makes the batch of calls with the given number. Dynamic dispatch happens once per batch.
 type Batch<'a> = Box<dyn Fn(u64) + Sync + 'a>;
@@ -195,9 +192,9 @@ fn compare(
     table: &Table<'_>,
 ) {
     let names = contestants.iter().map(|(name, _)| *name).collect();
-    let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
+    let rounds = workers::compare(plan, names, |contestant| {
         let (_, batch) = &contestants[contestant];
-        workers::measure(1, plan.time(ROUND_MS), |_, number| {
+        workers::turn(1, |_, number| {
             batch(number);
             BATCH as u64
         })

@@ -1,7 +1,5 @@
 //! Uncontended cycles of begin and complete, on unique keys and without caching.
 
-use std::time::Duration;
-
 use crate::contestant::{Bench, Entry, Retention, response};
 use crate::indirect::Indirect;
 use crate::keys::{Key, Long, Short};
@@ -9,8 +7,7 @@ use crate::library::BytesTable;
 use crate::peers::{DashMapOfCells, Moka, QuickCache, SingleFlight};
 use crate::plan::Plan;
 use crate::report::{Report, Table};
-use crate::rounds;
-use crate::workers;
+use crate::workers::{self, Turn};
 
 /// Number of cycles between clock reads.
 const BATCH: u64 = 256;
@@ -28,13 +25,9 @@ pub fn entries<K: Key>() -> Vec<Entry<K>> {
     entries
 }
 
-/// Measures nanoseconds per cycle on each of `threads` threads.
-pub fn measure<K: Key>(
-    contestant: &dyn Bench<K>,
-    threads: usize,
-    time: Duration,
-) -> rounds::Sample {
-    workers::measure(threads, time, |thread, batch| {
+/// Runs one turn of cycles on each of `threads` threads.
+pub fn turn<K: Key>(contestant: &dyn Bench<K>, threads: usize) -> Turn {
+    workers::turn(threads, |thread, batch| {
         thread_local!(static VALUE: crate::contestant::Value = response());
         let first = ((thread as u64) << 48) + batch * BATCH;
         VALUE.with(|value| contestant.cycles(first, BATCH, value));
@@ -64,9 +57,7 @@ fn measure_key_size<K: Key>(
 ) {
     let instances: Vec<_> = entries.iter().map(|entry| (entry.make)()).collect();
     let names = entries.iter().map(|entry| entry.name).collect();
-    let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
-        measure(&*instances[contestant], 1, plan.time(30))
-    });
+    let rounds = workers::compare(plan, names, |contestant| turn(&*instances[contestant], 1));
     let table = Table {
         benchmark,
         title,

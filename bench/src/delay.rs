@@ -11,18 +11,20 @@ use std::time::{Duration, Instant};
 use crate::contestant::{Bench, Entry, Retention, response};
 use crate::keys::{Key, Short};
 use crate::library::RustTable;
-use crate::machine::{self, NoiseMonitor};
+use crate::machine;
 use crate::peers::{Moka, QuickCache};
 use crate::plan::Plan;
 use crate::replay::TTL;
 use crate::report::{Report, Table};
-use crate::rounds::{self, Sample};
+use crate::rounds;
 
 // docs/benchmarks.md states these parameters, and bench/lang/delay.cpp has the same ones.
 const WORK: Duration = Duration::from_millis(1);
 const BUSY_THREADS_PER_CORE: usize = 2;
 
 const CAPACITY: usize = 10_000;
+const FLIGHTS_PER_TURN: u64 = 25;
+const ROUND_MS: u64 = 1500;
 
 pub fn run(plan: &Plan, report: &mut Report) {
     let entries: [Entry<Short>; 3] = [
@@ -30,15 +32,16 @@ pub fn run(plan: &Plan, report: &mut Report) {
         Entry::new("quick_cache", || QuickCache::new(Retention::Always, CAPACITY)),
         Entry::new("moka", || Moka::new(Retention::Always, CAPACITY)),
     ];
-    let flights = if plan.quick { 10 } else { 100 };
     let busy_threads = BUSY_THREADS_PER_CORE * machine::cores().len();
     for (benchmark, busy_threads) in [("delay-idle", 0), ("delay-busy", busy_threads)] {
         let names = entries.iter().map(|entry| entry.name).collect();
-        // Passing one thread skips the check of the core-to-core latency, which is small beside a
-        // wake-up.
-        let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
-            measure(&*(entries[contestant].make)(), flights, busy_threads)
-        });
+        let rounds = rounds::take_turns(
+            plan.rounds,
+            plan.time(ROUND_MS),
+            names,
+            |contestant| turn(&*(entries[contestant].make)(), busy_threads),
+            |turns| rounds::median(turns.concat()),
+        );
         let table = Table {
             benchmark,
             title: &format!("median delay of a follower beside {busy_threads} busy threads"),
@@ -52,11 +55,10 @@ pub fn run(plan: &Plan, report: &mut Report) {
     }
 }
 
-/// Returns the median delay in µs.
-fn measure(contestant: &dyn Bench<Short>, flights: u64, busy_threads: usize) -> Sample {
+/// Returns the delay of each flight, in µs.
+fn turn(contestant: &dyn Bench<Short>, busy_threads: usize) -> Vec<f64> {
     let stop = AtomicBool::new(false);
-    let monitor = NoiseMonitor::start();
-    let delays = thread::scope(|scope| {
+    thread::scope(|scope| {
         for _ in 0..busy_threads {
             scope.spawn(|| {
                 while !stop.load(Ordering::Relaxed) {
@@ -64,11 +66,10 @@ fn measure(contestant: &dyn Bench<Short>, flights: u64, busy_threads: usize) -> 
                 }
             });
         }
-        let delays = scope.spawn(|| time_flights(contestant, flights)).join();
+        let delays = scope.spawn(|| time_flights(contestant, FLIGHTS_PER_TURN)).join();
         stop.store(true, Ordering::Relaxed);
         delays.expect("the leader panicked")
-    });
-    Sample { figures: vec![rounds::median(delays)], noise: monitor.noise() }
+    })
 }
 
 /// Leads flights that have one follower each, and returns the follower's delays in µs.

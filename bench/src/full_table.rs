@@ -6,7 +6,7 @@ use crate::contestant::RESPONSE;
 use crate::hit_ratio::bounded_entries;
 use crate::plan::Plan;
 use crate::report::{Report, Table};
-use crate::{rounds, workers};
+use crate::workers;
 
 /// The number of misses between clock reads.
 const BATCH: u64 = 256;
@@ -24,8 +24,8 @@ pub fn run(plan: &Plan, report: &mut Report) {
             cache
         });
         let next_key = AtomicU64::new(2 * capacity);
-        let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
-            workers::measure(1, plan.time(40), |_, _| {
+        let rounds = workers::compare(plan, names, |contestant| {
+            workers::turn(1, |_, _| {
                 let first = next_key.fetch_add(BATCH, Ordering::Relaxed);
                 caches[contestant].fill(first, BATCH, &[7; RESPONSE]);
                 BATCH

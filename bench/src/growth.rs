@@ -9,8 +9,7 @@ use crate::machine;
 use crate::plan::Plan;
 use crate::replay::{self, Instances};
 use crate::report::{Report, Table};
-use crate::rounds::{self, Sample};
-use crate::workers;
+use crate::workers::{self, Turn};
 
 const BATCH: u64 = 256;
 
@@ -42,22 +41,20 @@ fn measure(plan: &Plan, report: &mut Report, cached: u64) {
     let instances = fill_within_memory(entries(cached), cached);
     let any = uniform::<Short>(cached, 1 << 20, 6);
     let mut compare =
-        |benchmark, title, excluded: &[&str], run: &dyn Fn(&dyn Bench<Short>) -> Sample| {
+        |benchmark, title, excluded: &[&str], run: &dyn Fn(&dyn Bench<Short>) -> Turn| {
             let instances: Vec<_> =
                 instances.iter().filter(|(name, _)| !excluded.contains(name)).collect();
             let names = instances.iter().map(|(name, _)| *name).collect();
-            let rounds =
-                rounds::take(plan.rounds, 1, names, |contestant| run(&*instances[contestant].1));
+            let rounds = workers::compare(plan, names, |contestant| run(&*instances[contestant].1));
             let (title, against) = (&format!("{title}, {cached} cached keys"), &["quick_cache"]);
             let table =
                 Table { benchmark, title, unit: "ns", threads: 1, n: cached, figure: 0, against };
             report.table(&rounds, &table);
         };
-    let time = plan.time(30);
-    compare("grow-any", "replay of a random key", &[], &|it| replay::replays(it, &[&any], time));
+    compare("grow-any", "replay of a random key", &[], &|table| replay::replays(table, &[&any]));
     // These contestants cache every result here, so new keys would make them grow.
     let always_caching = ["quick_cache ttl", "moka", "moka ttl", "once_map"];
-    compare("grow-cycle", "cycle of a new key", &always_caching, &|it| new_keys(it, time));
+    compare("grow-cycle", "cycle of a new key", &always_caching, &new_keys);
 }
 
 /// Fills as many contestants as fit in memory together.
@@ -77,9 +74,9 @@ fn fill_within_memory(entries: Vec<Entry<Short>>, cached: u64) -> Instances {
     instances
 }
 
-/// Measures nanoseconds per cycle of an uncached key.
-pub fn new_keys(contestant: &dyn Bench<Short>, time: Duration) -> Sample {
-    workers::measure(1, time, |_, batch| {
+/// Runs one turn of cycles of uncached keys.
+pub fn new_keys(contestant: &dyn Bench<Short>) -> Turn {
+    workers::turn(1, |_, batch| {
         thread_local!(static VALUE: crate::contestant::Value = response());
         VALUE.with(|value| {
             contestant.uncached_cycles(FIRST_UNCACHED_KEY + batch * BATCH, BATCH, value)

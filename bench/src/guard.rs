@@ -5,8 +5,11 @@
 use crate::contestant::{Bench, Entry};
 use crate::keys::{Key, Long, Short, uniform};
 use crate::plan::Plan;
-use crate::rounds::{self, Sample};
-use crate::{cycle, growth, load, memory, replay};
+use crate::workers::{self, Turn};
+use crate::{cycle, growth, load, memory, replay, rounds};
+
+/// These rounds are shorter than those of the other benchmarks, because they have two contestants.
+const ROUND_MS: u64 = 250;
 
 /// Measures the ratio between the two contestants with the given names.
 type Measure = fn(&Plan, [&str; 2]) -> f64;
@@ -50,13 +53,15 @@ fn pick<K>(entries: Vec<Entry<K>>, names: [&str; 2]) -> [Box<dyn Bench<K>>; 2] {
     })
 }
 
-fn ratio(plan: &Plan, threads: usize, measure: impl FnMut(usize) -> Sample) -> f64 {
-    rounds::take(plan.rounds, threads, vec!["onceflight", "peer"], measure).ratio(0, 1, 0)
+fn ratio(plan: &Plan, turn: impl FnMut(usize) -> Turn) -> f64 {
+    let names = vec!["onceflight", "peer"];
+    let figure = workers::nanoseconds_per_request;
+    rounds::take_turns(plan.rounds, plan.time(ROUND_MS), names, turn, figure).ratio(0, 1, 0)
 }
 
 fn cycle<K: Key, const THREADS: usize>(plan: &Plan, names: [&str; 2]) -> f64 {
     let pair = pick(cycle::entries::<K>(), names);
-    ratio(plan, THREADS, |one| cycle::measure(&*pair[one], THREADS, plan.time(30)))
+    ratio(plan, |one| cycle::turn(&*pair[one], THREADS))
 }
 
 fn replay<const THREADS: usize>(plan: &Plan, names: [&str; 2]) -> f64 {
@@ -66,7 +71,7 @@ fn replay<const THREADS: usize>(plan: &Plan, names: [&str; 2]) -> f64 {
     }
     let sequences = replay::hot_sequences();
     let sequences: Vec<&Vec<Short>> = sequences.iter().take(THREADS).collect();
-    ratio(plan, THREADS, |one| replay::replays(&*pair[one], &sequences, plan.time(20)))
+    ratio(plan, |one| replay::replays(&*pair[one], &sequences))
 }
 
 const MANY: u64 = 100_000;
@@ -81,19 +86,20 @@ fn filled_pair(names: [&str; 2]) -> [Box<dyn Bench<Short>>; 2] {
 
 fn new_key(plan: &Plan, names: [&str; 2]) -> f64 {
     let pair = filled_pair(names);
-    ratio(plan, 1, |one| growth::new_keys(&*pair[one], plan.time(30)))
+    ratio(plan, |one| growth::new_keys(&*pair[one]))
 }
 
 fn any_key(plan: &Plan, names: [&str; 2]) -> f64 {
     let (pair, any) = (filled_pair(names), uniform(MANY, 1 << 20, 6));
-    ratio(plan, 1, |one| replay::replays(&*pair[one], &[&any], plan.time(30)))
+    ratio(plan, |one| replay::replays(&*pair[one], &[&any]))
 }
 
 /// Returns the peer's throughput divided by onceflight's, so that lower is better.
 fn load(plan: &Plan, [ours, peer]: [&str; 2]) -> f64 {
     let pair = pick(load::entries(), [peer, ours]);
     let sequences = load::sequences();
-    ratio(plan, 2, |one| load::load(&*pair[one], &sequences, plan.time(300)))
+    let measure = |one: usize| load::load(&*pair[one], &sequences, plan.time(300));
+    rounds::take(plan.rounds, 2, vec!["peer", "onceflight"], measure).ratio(0, 1, 0)
 }
 
 fn memory(_: &Plan, names: [&str; 2]) -> f64 {

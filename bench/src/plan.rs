@@ -13,7 +13,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Returns the measuring time per contestant and round.
+    /// Returns a measuring time, which is shorter in a quick run.
     pub fn time(&self, ms: u64) -> Duration {
         Duration::from_millis(if self.quick { ms.div_ceil(4) } else { ms })
     }

@@ -8,8 +8,7 @@ use crate::library::{CTable, RustTable};
 use crate::peers::{DashMapOfCells, Moka, Once, QuickCache, QuickCacheTtl};
 use crate::plan::{self, Plan};
 use crate::report::{Report, Table};
-use crate::rounds::{self, Sample};
-use crate::workers;
+use crate::workers::{self, Turn};
 
 /// This TTL is longer than any run, so that nothing expires.
 pub const TTL: Duration = Duration::from_secs(6 * 3600);
@@ -30,7 +29,7 @@ pub fn hot(plan: &Plan, report: &mut Report) {
             report,
             &instances,
             &sequences,
-            ("replay-hot", &title, threads, HOT, 20),
+            ("replay-hot", &title, threads, HOT),
         );
     }
 }
@@ -38,7 +37,7 @@ pub fn hot(plan: &Plan, report: &mut Report) {
 /// Two threads replay the same key, so they share its lock and its reference count.
 pub fn single_key(plan: &Plan, report: &mut Report) {
     let sequences = [1, 2].map(|seed| uniform(1, BATCH, seed));
-    let description = ("replay-one-key", "replay, one key, 2 threads", 2, 1, 20);
+    let description = ("replay-one-key", "replay, one key, 2 threads", 2, 1);
     measure_and_report(plan, report, &filled(entries(1), 1), &sequences, description);
 }
 
@@ -48,7 +47,7 @@ pub fn with_stale_for(plan: &Plan, report: &mut Report) {
         Entry::new("onceflight", || RustTable::new(Retention::For(TTL))),
         Entry::new("onceflight stale_for", || RustTable::with_stale_for(TTL)),
     ];
-    let description = ("replay-stale-for", "replay with stale_for, 1 thread", 1, HOT, 20);
+    let description = ("replay-stale-for", "replay with stale_for, 1 thread", 1, HOT);
     measure_and_report(plan, report, &filled(entries, HOT), &hot_sequences(), description);
 }
 
@@ -69,7 +68,7 @@ pub fn zipf(plan: &Plan, report: &mut Report) {
             report,
             &instances,
             &sequences,
-            ("replay-zipf", &title, threads, keys, 150),
+            ("replay-zipf", &title, threads, keys),
         );
     }
 }
@@ -87,9 +86,8 @@ pub fn size(plan: &Plan, report: &mut Report) {
         })
         .into();
     let names = instances.iter().map(|(name, _)| *name).collect();
-    let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
-        replays(&*instances[contestant].1, &[&keys], plan.time(20))
-    });
+    let rounds =
+        workers::compare(plan, names, |contestant| replays(&*instances[contestant].1, &[&keys]));
     let table = Table {
         benchmark: "replay-size",
         title: "replay through the C ABI by the response's size, 1 thread",
@@ -133,9 +131,9 @@ pub fn filled(entries: Vec<Entry<Short>>, keys: u64) -> Instances {
     instances
 }
 
-/// Measures nanoseconds per replay per thread. Each thread cycles through one sequence.
-pub fn replays<K: Key>(contestant: &dyn Bench<K>, sequences: &[&Vec<K>], time: Duration) -> Sample {
-    workers::measure(sequences.len(), time, |thread, batch| {
+/// Runs one turn of replays. Each thread cycles through one sequence.
+pub fn replays<K: Key>(contestant: &dyn Bench<K>, sequences: &[&Vec<K>]) -> Turn {
+    workers::turn(sequences.len(), |thread, batch| {
         let keys = sequences[thread];
         let first = batch as usize * BATCH % keys.len();
         contestant.replays(&keys[first..first + BATCH]);
@@ -148,13 +146,12 @@ fn measure_and_report(
     report: &mut Report,
     instances: &Instances,
     sequences: &[Vec<Short>; 2],
-    (benchmark, title, threads, n, time): (&str, &str, usize, u64, u64),
+    (benchmark, title, threads, n): (&str, &str, usize, u64),
 ) {
     let names = instances.iter().map(|(name, _)| *name).collect();
     let sequences: Vec<&Vec<Short>> = sequences.iter().take(threads).collect();
-    let rounds = rounds::take(plan.rounds, threads, names, |contestant| {
-        replays(&*instances[contestant].1, &sequences, plan.time(time))
-    });
+    let rounds =
+        workers::compare(plan, names, |contestant| replays(&*instances[contestant].1, &sequences));
     let against = &["quick_cache", "quick_cache ttl", "once_map"];
     report.table(&rounds, &Table { benchmark, title, unit: "ns", threads, n, figure: 0, against });
 }

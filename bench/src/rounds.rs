@@ -1,9 +1,11 @@
-//! Interleaved rounds, each of which runs every contestant once in rotated order.
+//! Interleaved rounds, each of which measures every contestant.
 //!
-//! Figures are only compared within a round, because the machine's speed drifts over minutes. A
-//! round that other processes disturbed is repeated.
+//! Figures are only compared within a round, because the machine's speed changes. A round that other
+//! processes disturbed is repeated for all contestants.
 
-use crate::machine;
+use std::time::{Duration, Instant};
+
+use crate::machine::{self, NoiseMonitor};
 
 /// A round is noisy if more than this fraction of a measurement went to other processes.
 const NOISE_THRESHOLD: f64 = 0.03;
@@ -44,7 +46,35 @@ pub struct Rounds {
     pub taken: usize,
 }
 
-/// Measures `count` rounds with [`repeat`]. `measure` receives the index of a contestant.
+/// Measures `count` rounds, in each of which the contestants take short turns for `time`. They thus
+/// share the speed of a virtual core, which can halve for seconds without any sign in the noise.
+///
+/// `turn` receives the index of a contestant. `figure` combines one contestant's turns of a round.
+pub fn take_turns<T>(
+    count: usize,
+    time: Duration,
+    names: Vec<&'static str>,
+    mut turn: impl FnMut(usize) -> T,
+    figure: impl Fn(&[T]) -> f64,
+) -> Rounds {
+    let contestants = names.len();
+    repeat(count, names, |_| {
+        let mut turns: Vec<Vec<T>> = (0..contestants).map(|_| Vec::new()).collect();
+        let monitor = NoiseMonitor::start();
+        let start = Instant::now();
+        while turns[0].is_empty() || start.elapsed() < time {
+            for (contestant, taken) in turns.iter_mut().enumerate() {
+                taken.push(turn(contestant));
+            }
+        }
+        let noise = monitor.noise();
+        let figures = turns.iter().map(|taken| vec![figure(taken)]).collect();
+        Round { figures, noise, core_latency: None }
+    })
+}
+
+/// Measures `count` rounds, each of which runs every contestant once in rotated order. `measure`
+/// receives the index of a contestant.
 pub fn take(
     count: usize,
     threads: usize,

@@ -4,19 +4,20 @@ use crate::cycle;
 use crate::keys::Short;
 use crate::plan::{self, Plan};
 use crate::report::{Report, Table};
-use crate::rounds::{self, Sample};
+use crate::{rounds, workers};
 
 pub fn run(plan: &Plan, report: &mut Report) {
     for threads in [1, 2, 4] {
         let entries = cycle::entries::<Short>();
         let instances: Vec<_> = entries.iter().map(|entry| (entry.make)()).collect();
         let names = entries.iter().map(|entry| entry.name).collect();
-        // With more threads than cores, measure for longer to cover many scheduler time slices.
-        let time = plan.time(if threads > 2 { 150 } else { 60 });
-        let rounds = rounds::take(plan.rounds, threads, names, |contestant| {
-            let Sample { figures, noise } = cycle::measure(&*instances[contestant], threads, time);
-            Sample { figures: vec![threads as f64 * 1e3 / figures[0]], noise }
-        });
+        let rounds = rounds::take_turns(
+            plan.rounds,
+            plan.time(workers::ROUND_MS),
+            names,
+            |contestant| cycle::turn(&*instances[contestant], threads),
+            |turns| threads as f64 * 1e3 / workers::nanoseconds_per_request(turns),
+        );
         let title = format!("cycles, unique 16-byte keys, {}", plan::threads(threads));
         let table = Table {
             benchmark: "threads",

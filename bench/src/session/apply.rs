@@ -8,7 +8,6 @@ use super::clients::Clients;
 use crate::keys::{Short, uniform};
 use crate::plan::Plan;
 use crate::report::{Report, Table};
-use crate::rounds;
 use crate::workers;
 
 const BATCH: usize = 256;
@@ -31,9 +30,9 @@ pub fn run(plan: &Plan, report: &mut Report) {
             .iter()
             .map(|(_, sessions)| Mutex::new(StateMachine::new(keys, *sessions)))
             .collect();
-        let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
+        let rounds = workers::compare(plan, names, |contestant| {
             let machine = &instances[contestant];
-            workers::measure(1, plan.time(40), |_, _| machine.lock().expect("one thread").writes())
+            workers::turn(1, |_, _| machine.lock().expect("one thread").writes())
         });
         let table = Table {
             benchmark: "session-write",
