@@ -18,6 +18,8 @@ const USAGE: &str = "usage: followers threads|tasks|current-thread CONTESTANT CA
 const CAPACITY: usize = 10_000;
 const TTL: Duration = Duration::from_secs(3600);
 const BLOCKING_WAIT: Duration = Duration::from_millis(2);
+/// Tasks request their keys in at most this many turns.
+const TURNS: u64 = 50;
 
 static TABLE: LazyLock<DedupTable<u64, u64>> =
     LazyLock::new(|| DedupTable::builder().completed_ttl(TTL).max_completed(CAPACITY).build());
@@ -116,6 +118,9 @@ impl Workload {
         F: Future<Output = u64> + Send,
     {
         for key in 0..self.keys {
+            if key.is_multiple_of(self.keys.div_ceil(TURNS)) {
+                wait_for_turn();
+            }
             let caller = || async move {
                 if CALLS.fetch_add(1, SeqCst) + 1 == self.calls_through(key) {
                     ALL_ARRIVED.notify_one();
@@ -152,6 +157,12 @@ impl Workload {
     fn calls_through(self, key: u64) -> u64 {
         (key + 1) * self.callers
     }
+}
+
+/// Lets the other contestants run. `bench/suite/turns.py` describes the protocol.
+fn wait_for_turn() {
+    println!();
+    std::io::stdin().read_line(&mut String::new()).expect("failed to read the standard input");
 }
 
 fn cpu_time() -> Duration {

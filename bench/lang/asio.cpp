@@ -15,6 +15,7 @@
 #include <asio.hpp>
 
 #include "onceflight-asio.hpp"
+#include "turns.h"
 #include "waiters.hpp"
 
 namespace {
@@ -94,11 +95,16 @@ double nanoseconds_per_call(std::chrono::seconds ttl, std::size_t calls) {
     Workload<Contestant> workload(ttl);
     require(workload.run(concurrent_callers, 1) == 1, "concurrent callers did not share one query");
     workload.run(1, key_count);  // This fills the cache, if there is a TTL.
-    const auto start = std::chrono::steady_clock::now();
-    const std::size_t queries = workload.run(1, calls);
-    const std::chrono::duration<double, std::nano> elapsed = std::chrono::steady_clock::now() - start;
+    std::size_t queries = 0;
+    double nanoseconds = 0;
+    for (int turn = 0; turn < TURNS; turn++) {
+        wait_for_turn();
+        const double start = cpu_nanoseconds();
+        queries += workload.run(1, operations_in_turn(calls, turn));
+        nanoseconds += cpu_nanoseconds() - start;
+    }
     require(queries == (ttl == no_ttl ? calls : 0), "the calls were a mix of hits and new keys");
-    return elapsed.count() / static_cast<double>(calls);
+    return nanoseconds / static_cast<double>(calls);
 }
 
 template <typename Contestant>

@@ -15,11 +15,11 @@ static void require(int condition) {
     }
 }
 
-static void read_outcomes(struct worker *worker) {
+static void read_outcomes(struct turn *turn) {
     onceflight_response *response;
     onceflight_lead lead;
-    size_t index = 0;
-    for (long k = 0; k < worker->n; k++) {
+    static size_t index; /* Each turn continues where the previous one ended. */
+    for (long k = 0; k < turn->n; k++) {
         require(onceflight_batch_outcome(batch, index, &lead, &response) == ONCEFLIGHT_PENDING);
         if (++index == size) index = 0;
     }
@@ -42,7 +42,7 @@ int main(int count, char **arguments) {
     onceflight_table *table;
     require(onceflight_table_new(NULL, &table) == ONCEFLIGHT_OK);
     require(onceflight_batch_new(table, requests, size, &batch) == ONCEFLIGHT_OK);
-    printf("%.2f\n", timed(1, atol(arguments[2]), read_outcomes));
+    printf("%.2f\n", timed(atol(arguments[2]), read_outcomes));
     onceflight_batch_free(batch);
     onceflight_table_free(table);
     free(requests);

@@ -1,4 +1,4 @@
-/* The harness of the C and C++ programs. It generates the keys in advance and starts all threads together. */
+/* The harness of the C and C++ programs. It generates the keys in advance, and times the work in turns. */
 #ifndef FLIGHT_H
 #define FLIGHT_H
 
@@ -7,75 +7,59 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 
-enum { KEY = 16, RESPONSE = 64, MAX_THREADS = 64 };
+#include "turns.h"
 
-struct worker {
-    pthread_t thread;
-    unsigned number;
+enum { KEY = 16, RESPONSE = 64 };
+
+/* A turn consists of n operations, each of which has a new key. */
+struct turn {
     long n;
     unsigned char (*keys)[KEY];
-    void (*work)(struct worker *);
-    double start, end; /* Each worker reads the clock itself, because the main thread may not be running. */
 };
 
-static pthread_barrier_t start_barrier;
+struct measurement {
+    long operations;
+    void (*work)(struct turn *);
+    double nanoseconds;
+};
 
-static double now(void) {
-    struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC, &t);
-    return (double)t.tv_sec * 1e9 + (double)t.tv_nsec;
-}
-
-static void *worker_main(void *argument) {
-    struct worker *worker = (struct worker *)argument;
-    pthread_barrier_wait(&start_barrier);
-    worker->start = now();
-    worker->work(worker);
-    worker->end = now();
+static void *take_turns(void *argument) {
+    struct measurement *measurement = (struct measurement *)argument;
+    struct turn turn;
+    uint64_t next_key = 0;
+    turn.keys = (unsigned char(*)[KEY])calloc((size_t)(measurement->operations / TURNS + 1), KEY);
+    if (!turn.keys) {
+        perror("calloc");
+        exit(1);
+    }
+    for (int number = 0; number < TURNS; number++) {
+        turn.n = operations_in_turn(measurement->operations, number);
+        for (long k = 0; k < turn.n; k++, next_key++) memcpy(turn.keys[k], &next_key, sizeof next_key);
+        wait_for_turn();
+        const double start = cpu_nanoseconds();
+        measurement->work(&turn);
+        measurement->nanoseconds += cpu_nanoseconds() - start;
+    }
+    free(turn.keys);
     return NULL;
 }
 
-/* Runs `work` on each thread, which performs n operations. Returns the elapsed nanoseconds per operation. */
-static double timed(unsigned threads, long n, void (*work)(struct worker *)) {
-    struct worker workers[MAX_THREADS];
-    double start, end;
-    unsigned i;
-    long k;
-    if (threads < 1 || threads > MAX_THREADS || n < 1) {
-        fprintf(stderr, "expected 1 to %d threads and at least one operation\n", MAX_THREADS);
+/* Calls `work` once in each turn. Returns the nanoseconds of CPU time per operation. */
+static double timed(long operations, void (*work)(struct turn *)) {
+    struct measurement measurement = {operations, work, 0};
+    pthread_t thread;
+    if (operations < 1) {
+        fprintf(stderr, "expected at least one operation\n");
         exit(2);
     }
-    pthread_barrier_init(&start_barrier, NULL, threads);
-    for (i = 0; i < threads; i++) {
-        workers[i].number = i;
-        workers[i].n = n;
-        workers[i].work = work;
-        workers[i].keys = (unsigned char(*)[KEY])calloc((size_t)n, KEY);
-        if (!workers[i].keys) {
-            perror("calloc");
-            exit(1);
-        }
-        for (k = 0; k < n; k++) {
-            uint64_t number = (uint64_t)k;
-            memcpy(workers[i].keys[k], &number, sizeof number);
-            workers[i].keys[k][8] = (unsigned char)i;
-        }
-        if (pthread_create(&workers[i].thread, NULL, worker_main, &workers[i])) {
-            fprintf(stderr, "failed to create a thread\n");
-            exit(1);
-        }
+    /* glibc omits atomic instructions until a process starts a thread, which only some contestants would otherwise do. */
+    if (pthread_create(&thread, NULL, take_turns, &measurement)) {
+        fprintf(stderr, "failed to create a thread\n");
+        exit(1);
     }
-    for (i = 0; i < threads; i++) pthread_join(workers[i].thread, NULL);
-    start = workers[0].start;
-    end = workers[0].end;
-    for (i = 0; i < threads; i++) {
-        if (workers[i].start < start) start = workers[i].start;
-        if (workers[i].end > end) end = workers[i].end;
-        free(workers[i].keys);
-    }
-    return (end - start) / (double)n / threads;
+    pthread_join(thread, NULL);
+    return measurement.nanoseconds / (double)operations;
 }
 
 #endif

@@ -1,4 +1,4 @@
-// Prints the nanoseconds of one call of futures.hpp on a new key: future cycle THREADS N.
+// Prints the nanoseconds of one call of futures.hpp on a new key: future cycle N.
 #include <memory>
 #include <string>
 
@@ -9,10 +9,10 @@ namespace {
 
 Flights flights;
 
-void cycle(worker *worker) {
+void cycle(turn *turn) {
     const std::string response(RESPONSE, 'r');
-    for (long k = 0; k < worker->n; k++) {
-        std::string key(reinterpret_cast<const char *>(worker->keys[k]), KEY);
+    for (long k = 0; k < turn->n; k++) {
+        std::string key(reinterpret_cast<const char *>(turn->keys[k]), KEY);
         auto got = flights.run(key, [&] { return std::make_shared<const std::string>(response); });
         if (got->size() != RESPONSE) exit(1);
     }
@@ -21,7 +21,7 @@ void cycle(worker *worker) {
 }  // namespace
 
 int main(int count, char **arguments) {
-    if (count < 4) return 2;
-    printf("%.2f\n", timed(static_cast<unsigned>(atoi(arguments[2])), atol(arguments[3]), cycle));
+    if (count < 3) return 2;
+    printf("%.2f\n", timed(atol(arguments[2]), cycle));
     return 0;
 }

@@ -1,51 +1,63 @@
-// Measures uncontended calls of Go's singleflight. "singleflight cycle THREADS N" prints the nanoseconds per call.
+// Prints the nanoseconds of CPU time of an uncontended call of Go's singleflight: singleflight cycle N.
 package main
 
 import (
+	"bufio"
 	"encoding/binary"
 	"fmt"
 	"os"
 	"runtime"
 	"strconv"
-	"sync"
-	"time"
+	"syscall"
 
 	"golang.org/x/sync/singleflight"
 )
 
-func number(text string) int {
-	value, err := strconv.Atoi(text)
-	if err != nil {
+const (
+	keySize      = 16
+	responseSize = 64
+	turns        = 50
+)
+
+var input = bufio.NewScanner(os.Stdin)
+
+// waitForTurn lets the other contestants run. bench/suite/turns.py describes the protocol.
+func waitForTurn() {
+	fmt.Println()
+	input.Scan()
+}
+
+func cpuNanoseconds() int64 {
+	var usage syscall.Rusage
+	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {
 		panic(err)
 	}
-	return value
+	return usage.Utime.Nano() + usage.Stime.Nano()
 }
 
 func main() {
-	threads, n, length := number(os.Args[2]), number(os.Args[3]), 16
-	response := make([]byte, 64)
-	runtime.GOMAXPROCS(threads)
+	calls, err := strconv.Atoi(os.Args[2])
+	if err != nil {
+		panic(err)
+	}
+	runtime.GOMAXPROCS(1)
+	response := make([]byte, responseSize)
+	// The keys are generated in advance, as in flight.h. They share one string, which the collector need not scan.
+	buffer := make([]byte, calls*keySize)
+	for number := 0; number < calls; number++ {
+		binary.LittleEndian.PutUint64(buffer[number*keySize:], uint64(number))
+	}
+	keys := string(buffer)
+	runtime.GC()
+
 	var group singleflight.Group
-	var all sync.WaitGroup
-	keys := make([][]string, threads) // The keys are generated in advance, as in flight.h.
-	for thread := range keys {
-		for i := 0; i < n; i++ {
-			key := make([]byte, length)
-			binary.LittleEndian.PutUint64(key, uint64(i))
-			key[8] = byte(thread)
-			keys[thread] = append(keys[thread], string(key))
+	// The clock keeps running between the turns, because the garbage collector does too.
+	start := cpuNanoseconds()
+	for turn := 0; turn < turns; turn++ {
+		waitForTurn()
+		for number := calls * turn / turns; number < calls*(turn+1)/turns; number++ {
+			group.Do(keys[number*keySize:][:keySize], func() (interface{}, error) { return response, nil })
 		}
 	}
-	start := time.Now()
-	for thread := 0; thread < threads; thread++ {
-		all.Add(1)
-		go func(keys []string) {
-			defer all.Done()
-			for _, key := range keys {
-				group.Do(key, func() (interface{}, error) { return response, nil })
-			}
-		}(keys[thread])
-	}
-	all.Wait()
-	fmt.Printf("%.2f\n", float64(time.Since(start).Nanoseconds())/float64(n*threads))
+	fmt.Printf("%.2f\n", float64(cpuNanoseconds()-start)/float64(calls))
 }

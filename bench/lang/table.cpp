@@ -1,4 +1,4 @@
-// Prints the nanoseconds of one Table::run on a new key: table WORKLOAD THREADS N.
+// Prints the nanoseconds of one Table::run on a new key: table WORKLOAD N.
 //
 // | workload | the work returns | C baseline |
 // |-|-|-|
@@ -15,21 +15,21 @@ namespace {
 const onceflight::Table table;
 
 template <std::size_t size>
-void run(worker *worker) {
+void run(turn *turn) {
     const std::string response(size, 'r');
-    for (long k = 0; k < worker->n; k++) {
-        const std::string_view key(reinterpret_cast<const char *>(worker->keys[k]), KEY);
+    for (long k = 0; k < turn->n; k++) {
+        const std::string_view key(reinterpret_cast<const char *>(turn->keys[k]), KEY);
         const auto answer = table.run(key, [&] { return response; });
         if (answer.body().size() != size) exit(1);
     }
 }
 
-void c_cycle(worker *worker) {
+void c_cycle(turn *turn) {
     const std::string response(RESPONSE, 'r');
     onceflight_response *none;
     onceflight_lead lead;
-    for (long k = 0; k < worker->n; k++) {
-        if (onceflight_begin(table.get(), worker->keys[k], KEY, 0, &lead, &none) != ONCEFLIGHT_LEAD) exit(1);
+    for (long k = 0; k < turn->n; k++) {
+        if (onceflight_begin(table.get(), turn->keys[k], KEY, 0, &lead, &none) != ONCEFLIGHT_LEAD) exit(1);
         const std::string body = response;
         const auto *data = reinterpret_cast<const std::uint8_t *>(body.data());
         if (onceflight_complete(table.get(), lead, 200, data, body.size()) != ONCEFLIGHT_OK) exit(1);
@@ -39,12 +39,12 @@ void c_cycle(worker *worker) {
 }  // namespace
 
 int main(int count, char **arguments) {
-    const std::string_view name = count == 4 ? arguments[1] : "";
+    const std::string_view name = count == 3 ? arguments[1] : "";
     const auto workload = name == "cycle" ? run<RESPONSE> : name == "short" ? run<8> : name == "c-alloc" ? c_cycle : nullptr;
     if (workload == nullptr) {
-        fprintf(stderr, "table cycle|short|c-alloc THREADS N\n");
+        fprintf(stderr, "table cycle|short|c-alloc N\n");
         return 2;
     }
-    printf("%.2f\n", timed(static_cast<unsigned>(atoi(arguments[2])), atol(arguments[3]), workload));
+    printf("%.2f\n", timed(atol(arguments[2]), workload));
     return 0;
 }

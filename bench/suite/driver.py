@@ -6,7 +6,7 @@ import signal
 import sys
 from pathlib import Path
 
-from bench.suite import followers, footprint, job, languages, proxy
+from bench.suite import followers, footprint, job, languages, parts, proxy
 from bench.suite.rounds import Recorder
 from bench.suite.workspace import Workspace
 
@@ -26,4 +26,4 @@ if __name__ == "__main__":
     # Exiting through an exception stops the part's servers and removes its temporary files.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     name, file, *flags = sys.argv[1:]
-    PARTS[name](Recorder(Workspace(quick="--quick" in flags), Path(file)))
+    PARTS[name](Recorder(Workspace(quick="--quick" in flags), Path(file), parts.PARTS[name].rounds))

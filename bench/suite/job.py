@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import statistics
 import subprocess
 import tempfile
 import time
@@ -14,6 +13,7 @@ from functools import partial
 from bench.suite.rounds import Recorder
 
 SERVERS = ["postgres", "mysql", "redis"]
+RUNS_PER_ROUND = 20
 
 
 def measure(recorder: Recorder) -> None:
@@ -31,17 +31,14 @@ def measure(recorder: Recorder) -> None:
             **{name: [*run, *store, "--key", "{key}", "--", job] for name, store in stores.items()},
         }
         for command in commands.values():
-            median_ms(command, 1)  # This creates the store's tables.
-        runs = recorder.scaled(20)
-        recorder.compare({"job": "ms"}, {name: partial(median_ms, command, runs) for name, command in commands.items()})
+            milliseconds(command)  # This creates the store's tables.
+        contestants = {name: partial(milliseconds, command) for name, command in commands.items()}
+        recorder.compare({"job": "ms"}, contestants, repeats=RUNS_PER_ROUND)
 
 
-def median_ms(command: list[str], runs: int) -> list[float]:
-    """Runs a command repeatedly. Each run has a new key, so that the job is never replayed."""
-    times = []
-    for _ in range(runs):
-        words = [uuid.uuid4().hex if word == "{key}" else word for word in command]
-        start = time.perf_counter()
-        subprocess.run(words, stdin=subprocess.DEVNULL, check=True)
-        times.append((time.perf_counter() - start) * 1e3)
-    return [statistics.median(times)]
+def milliseconds(command: list[str]) -> list[float]:
+    """Runs a command with a new key, so that the job is never replayed."""
+    words = [uuid.uuid4().hex if word == "{key}" else word for word in command]
+    start = time.perf_counter()
+    subprocess.run(words, stdin=subprocess.DEVNULL, check=True)
+    return [(time.perf_counter() - start) * 1e3]

@@ -1,4 +1,4 @@
-"""Reads the machine's description and the CPU time of processes from /proc."""
+"""Reads the machine's description and the CPU time of processes from /proc, and pins processes to cores."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import platform
 import re
 import time
 from collections.abc import Collection
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -51,6 +52,17 @@ def cpu_seconds(root: int) -> float:
 
 def resident_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/statm").read_text(encoding="utf-8").split()[1]) * os.sysconf("SC_PAGESIZE")
+
+
+def core_of_round(number: int) -> int:
+    return sorted(os.sched_getaffinity(0))[number % CORES]
+
+
+def pin(pid: int, core: int) -> None:
+    """Moves all threads of a process to one core."""
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(ProcessLookupError):  # The thread has exited.
+            os.sched_setaffinity(int(thread.name), {core})
 
 
 class NoiseMonitor:

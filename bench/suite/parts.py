@@ -26,28 +26,29 @@ class Part(NamedTuple):
     budget: int  # in seconds
     rust: str = ""  # the benchmarks of the Rust program; without any, driver.py measures the part
     needs_servers: bool = False
+    rounds: int = 9  # The slowest Rust benchmarks have a lower limit of their own.
 
 
-# A part may also use the time that earlier parts have left. The budgets add up to 59 minutes, so that a slow machine
-# can repeat its noisy rounds.
+# A budget is about three times a part's usual duration, so that it can repeat its noisy rounds. A part may also use the
+# time that earlier parts have left.
 PARTS = {
     "stampede": Part(120, "stampede"),
-    "followers": Part(240),
-    "delay": Part(60, "delay"),
-    "capacity": Part(60, "memory"),
-    "cache": Part(360, "hit-ratio revisits full-miss stale-hit hot-key bursts traces"),
-    "rust": Part(150, "cycle threads replay"),
-    "calls": Part(45, "calls"),
-    "native": Part(150),
-    "growth": Part(240, "growth"),
-    "python": Part(540),
-    "arguments": Part(60),
-    "results": Part(60),
-    "footprint": Part(300),
+    "followers": Part(720),
+    "delay": Part(90, "delay"),
+    "capacity": Part(120, "memory"),
+    "cache": Part(600, "hit-ratio revisits full-miss stale-hit hot-key bursts traces"),
+    "rust": Part(330, "cycle threads replay", rounds=15),
+    "calls": Part(210, "calls", rounds=15),
+    "native": Part(300, rounds=15),
+    "growth": Part(360, "growth"),
+    "python": Part(540, rounds=11),
+    "arguments": Part(180, rounds=15),
+    "results": Part(120),
+    "footprint": Part(420),
     "redis": Part(90, needs_servers=True),
-    "stores": Part(360, "leader follower", needs_servers=True),
-    "job": Part(105, needs_servers=True),
-    "proxy": Part(240),
+    "stores": Part(390, "leader follower", needs_servers=True),
+    "job": Part(90, needs_servers=True),
+    "proxy": Part(450, rounds=11),
     "expiry": Part(360, "eviction idle"),
 }
 # The time limit of a part that is rerun or is part of a quick run, in seconds.
@@ -102,7 +103,7 @@ def describe_noise(measurements: list[results.Measurement]) -> str:
 def command_of(workspace: Workspace, name: str, path: Path) -> list[str]:
     part = PARTS[name]
     if part.rust:
-        rounds = ["--rounds", "1"] if workspace.quick else []
+        rounds = ["--rounds", str(1 if workspace.quick else part.rounds)]
         traces = ["--traces", str(workspace.traces)] if workspace.traces and "traces" in part.rust else []
         command = [str(workspace.built / "bench"), *rounds, *traces, "--json", str(path), *part.rust.split()]
     else:

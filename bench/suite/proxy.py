@@ -22,6 +22,8 @@ from bench.suite.servers import Server, Servers, free_port, run_wrk
 
 CONNECTIONS = 64
 IDLE_CLIENTS = 8000
+LOAD_SECONDS = 1  # wrk accepts no shorter time.
+LOADS_PER_ROUND = 2
 
 BACKEND = """
     server {{
@@ -102,17 +104,18 @@ def measure(recorder: Recorder) -> None:
         }
         # GET comes last, because nginx keeps deleting cache files after its rounds.
         for method, proxies in (("post", posts), ("get", gets)):
-            load = partial(apply_load, script, method.upper(), recorder.scaled(2))
+            load = partial(apply_load, script, method.upper())
             units = {f"proxy-{method}-rate": "1/s", f"proxy-{method}-cpu": "us"}
-            recorder.compare(units, {name: partial(load, proxy) for name, proxy in proxies.items()}, CONNECTIONS)
+            contestants = {name: partial(load, proxy) for name, proxy in proxies.items()}
+            recorder.compare(units, contestants, CONNECTIONS, repeats=LOADS_PER_ROUND)
 
         clients = recorder.scaled(IDLE_CLIENTS)
         memory = idle_memory(servers.onceflight(backend), clients)
         recorder.record_count("proxy-idle", "onceflight", clients, "bytes", memory)
 
 
-def apply_load(script: Path, method: str, seconds: int, proxy: Server) -> tuple[float, float]:
-    return run_wrk(proxy, "/", CONNECTIONS, seconds, "-s", str(script), "--", method, str(next(RUN_NUMBERS)))
+def apply_load(script: Path, method: str, proxy: Server) -> tuple[float, float]:
+    return run_wrk(proxy, "/", CONNECTIONS, LOAD_SECONDS, "-s", str(script), "--", method, str(next(RUN_NUMBERS)))
 
 
 def idle_memory(proxy: Server, count: int) -> int:

@@ -13,6 +13,7 @@
 #include <asio.hpp>
 
 #include "../futures.hpp"
+#include "../turns.h"
 #include "../waiters.hpp"
 #include "onceflight-asio.hpp"
 
@@ -52,7 +53,9 @@ class Workload {
 
     template <typename Call>
     void run_tasks(Call call) {
+        const long keys_per_turn = (keys_ + TURNS - 1) / TURNS;
         for (long number = 0; number < keys_; number++) {
+            if (number % keys_per_turn == 0) wait_for_turn();
             for (long caller = 0; caller < callers_; caller++) {
                 asio::co_spawn(context_, request(call, number), [](std::exception_ptr error) {
                     if (error) std::rethrow_exception(error);

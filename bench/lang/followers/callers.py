@@ -14,6 +14,8 @@ from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
 from typing import Any
 
+from bench.lang.turns import Turns
+
 # No run has this many keys, so a late caller always finds its result.
 CAPACITY = 10_000
 TTL = 3600
@@ -89,12 +91,13 @@ def on_tasks(decorate: Any, callers: int, waits: int, keys: int) -> float:
     async def request_all() -> float:
         call = decorate(query)
         await asyncio.gather(call(-1), call(-1))  # The first calls may import modules.
-        start = time.process_time()
-        for key in range(keys):
-            results = await asyncio.gather(*(call(key) for _ in range(callers)))
-            assert results == [key] * callers
+        turns = Turns(range(keys))
+        for some_keys in turns:
+            for key in some_keys:
+                results = await asyncio.gather(*(call(key) for _ in range(callers)))
+                assert results == [key] * callers
         assert queries == list(range(-1, keys)), "the callers of a key should share one query"
-        return time.process_time() - start
+        return turns.nanoseconds_per_item * keys / 1e9
 
     return asyncio.run(request_all())
 
