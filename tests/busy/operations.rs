@@ -60,7 +60,7 @@ fn maintenance(store: &str) -> Condition {
 }
 
 /// A table lock outlasts `store_timeout`. Calls may report an outage, but not a busy key, and their
-/// abandoned connections must not accumulate.
+/// abandoned connections must not accumulate. `tests/store` checks that claims on Postgres keep waiting.
 fn long_table_lock(store: &str) -> Condition {
     Condition {
         store_timeout: 2.0,

@@ -70,6 +70,8 @@ fn outlast_lock(statement: &str, call: impl FnOnce(&IdempotencyTable) + Send) {
             (store.ended(Operation::Claim) + store.ended(Operation::Read) >= 2).then_some(())
         });
     });
+    // The server may have granted a claim whose reply was late, so each failed claim is withdrawn.
+    store.wait_ended(Operation::Withdraw, 1);
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Repeats a claim that has timed out because the store kept serving other writers.
+//! Repeats a claim that has timed out because the store kept serving other writers, or because
+//! maintenance has locked its table.
 
 use super::{ClaimAttempt, ClaimState, ClaimStep, Transition, done};
 use crate::error::{Error, ErrorKind};
@@ -39,6 +40,21 @@ impl ClaimAttempt {
         // have to wait for all of its retries.
         waker.wake();
         (ClaimState::Claiming(permit), ClaimStep::Wait)
+    }
+
+    /// Handles a request whose error says that [the table is locked](Error::is_table_locked).
+    pub(super) fn on_table_lock(&mut self, mut permit: ClaimPermit, error: Error) -> Transition {
+        if !self.may_wait_for_lock() {
+            // The next follower gets the permit, because that caller may have more time.
+            return done(Err(error));
+        }
+        // The old token is queued for release, so the next claim needs a new one.
+        match Token::draw() {
+            Ok(token) => permit.token = token,
+            Err(error) => return done(Err(error)),
+        }
+        self.table_lock_error = Some(error);
+        self.retry_locked(permit)
     }
 
     fn has_time_to_retry(&self) -> bool {
