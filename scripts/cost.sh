@@ -37,7 +37,10 @@ program_of() { if [[ $1 == cpp_* ]]; then echo "$work/cpp"; else echo "$program"
 
 # The workloads run on one core and with an empty environment, whose size would otherwise shift the stack's alignment.
 core=$(taskset -cp $$ | sed 's/.*: \([0-9]*\).*/\1/')
-bare=(env -i PATH="$PATH" taskset -c "$core")
+# The heap's layout decides whether calloc has to clear a table's 64 KiB of hints. With `rep stosb`, callgrind would
+# count each of those bytes, which adds six instructions per round.
+without_rep_stosb=glibc.cpu.x86_rep_stosb_threshold=$((1 << 30))
+bare=(env -i PATH="$PATH" GLIBC_TUNABLES="$without_rep_stosb" taskset -c "$core")
 
 # total WORKLOAD ROUNDS prints the instructions of the main thread.
 total() {
@@ -62,8 +65,7 @@ instructions() {
     echo $(((twice - once + rounds - 1) / rounds))
 }
 
-# median_instructions WORKLOAD prints the median of several counts. Most seeds change a count by an instruction or two,
-# but a rare one makes two hot keys collide, which can cost more than the slack.
+# median_instructions WORKLOAD prints the median of several counts, because seeds change each by an instruction or two.
 median_instructions() {
     for _ in $(seq $samples); do
         instructions "$1"
