@@ -237,6 +237,8 @@ fn responses_that_hold_no_memory_are_not_reset() {
     let unbuffered = client.order("unbuffered", UNBUFFERED);
     thread::sleep(CLIENT_TIMEOUT / 4);
     let small = client.order("small", SMALL);
+    // Both must be overdue well before the other client's reset frees the memory again.
+    thread::sleep(CLIENT_TIMEOUT);
     let mut other_client = Http2Client::connect(&proxy, WINDOW);
     let _unread = ["1", "2"].map(|key| other_client.order(key, LARGE));
     wait_for_reset(&proxy);

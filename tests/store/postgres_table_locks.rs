@@ -77,7 +77,8 @@ fn outlast_lock(statement: &str, call: impl FnOnce(&IdempotencyTable) + Send) {
 #[test]
 fn claim_without_a_timeout_outlasts_the_lock() {
     outlast_lock(REINDEX, |table| {
-        table.request("report").run(|| Response::new(200, b"made")).unwrap();
+        let outcome = table.request("report").run(|| Response::new(200, b"made"));
+        assert_eq!(outcome.err().map(|error| error.to_string()), None);
     });
 }
 

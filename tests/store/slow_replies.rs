@@ -223,7 +223,9 @@ fn batched_heartbeat_overtakes_other_calls() {
     let setup = Setup::new();
     let table = setup.open(options().lease(Duration::from_secs(4)));
     let mut is_renewed = false;
-    table.run_many(["k", "l"], |keys| {
+    // Fewer than eight heartbeats are sent separately.
+    let keys: Vec<_> = ('a'..='p').map(String::from).collect();
+    table.run_many(&keys, |keys| {
         is_renewed = setup.is_renewed_beside_a_long_queue(&table);
         vec![receipt(); keys.len()]
     });
