@@ -6,8 +6,8 @@
 # --record rewrites the bounds, to 3% above the measured instructions and to exactly the measured allocations.
 #
 # Callgrind counts the calling thread's instructions for N and for 2N rounds. The difference, divided by N, excludes
-# startup. With the same compiler and C library, these counts vary only with the tables' random seeds. They don't include
-# the kernel's work, and reading the clock is a system call under callgrind, although it normally isn't.
+# startup. Unlike times, these counts are reproducible with the same compiler and C library. They don't include the
+# kernel's work, and reading the clock is a system call under callgrind, although it normally isn't.
 set -euo pipefail
 shopt -s inherit_errexit
 cd "$(dirname "$0")/.."
@@ -15,7 +15,6 @@ cd "$(dirname "$0")/.."
 bounds=tests/cost/bounds.txt
 rounds=10000 # This must match tests/cost/meter.rs.
 slack=3      # percent
-samples=5    # The number of counts in a median.
 
 unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS RUSTC_WORKSPACE_WRAPPER # These would change the generated code.
 program=$(cargo test --locked --release --package onceflight-instrumented --test cost --no-run --message-format=json |
@@ -65,13 +64,6 @@ instructions() {
     echo $(((twice - once + rounds - 1) / rounds))
 }
 
-# median_instructions WORKLOAD prints the median of several counts, because seeds change each by an instruction or two.
-median_instructions() {
-    for _ in $(seq $samples); do
-        instructions "$1"
-    done | sort -n | sed -n "$((samples / 2 + 1))p"
-}
-
 # allocations WORKLOAD prints the allocations per iteration.
 allocations() {
     local count
@@ -91,7 +83,7 @@ if [[ ${1:-} == --record ]]; then
 # Written by scripts/cost.sh --record; the workloads are in tests/cost.
 # Recorded with $toolchain." >"$work/bounds"
     while read -r name _; do
-        printf '%-20s %8d %8s\n' "$name" $((($(median_instructions "$name") * (100 + slack) + 99) / 100)) \
+        printf '%-20s %8d %8s\n' "$name" $((($(instructions "$name") * (100 + slack) + 99) / 100)) \
             "$(allocations "$name")"
     done < <(workloads) >>"$work/bounds"
     cp "$work/bounds" "$bounds"
@@ -109,7 +101,6 @@ printf '%-20s %12s %8s %8s\n' "an iteration" instructions bound goal
 while read -r name goal; do
     measured=$(instructions "$name")
     bound=$(awk -v name="$name" '$1 == name { print $2 }' "$bounds")
-    ((measured <= ${bound:-0})) || measured=$(median_instructions "$name")
     verdict=
     ((measured <= ${bound:-0})) || failed=1 verdict='  OVER THE BOUND'
     printf '%-20s %12s %8s %8s%s\n' "$name" "$measured" "$bound" "$goal" "$verdict"
