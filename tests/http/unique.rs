@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use http::{Request, Response};
 use onceflight::IdempotencyTable;
 use onceflight::http::{Builder, Idempotency};
-use onceflight::store::{MemoryStore, RecordState, Store};
+use onceflight::store::{MemoryStore, Store};
 
 use crate::flaky::{Fault, Flaky, Operation};
 use crate::support::{execution, over_stores, problem, request, response_with};
@@ -241,6 +241,8 @@ fn unknown_outcome_blocks_all_callers_until_eviction() {
 #[test]
 #[cfg(feature = "sqlite")]
 fn copy_has_the_state_of_its_record() {
+    use onceflight::store::RecordState;
+
     let dir = test_support::temp_dir();
     let url = format!("sqlite:{}", dir.path().join("records.db").display());
     let store = onceflight::store::open(&url).unwrap();
