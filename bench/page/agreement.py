@@ -35,11 +35,11 @@ def main(first: Path, second: Path) -> None:
 
 
 def published_ratios(path: Path, shown: Iterable[Callable[[Data], str]]) -> list[Ratio]:
-    """Returns each ratio once whose median appears in these blocks."""
+    """Returns each ratio once whose median appears in these blocks. Counts have one round, and would always agree."""
     data = Data(results.read(path))
     for block in shown:
         block(data)
-    return [ratio for ratio in data.ratios.values() if ratio.shows_median]
+    return [ratio for ratio in data.ratios.values() if ratio.shows_median and len(ratio.rounds) > 1]
 
 
 def median_in(data: Data, ratio: Ratio) -> float:

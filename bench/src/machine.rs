@@ -94,7 +94,7 @@ pub fn runnable() -> u64 {
 }
 
 /// Measures the time to move a cache line between two cores, in ns. A hypervisor can migrate
-/// virtual cores within minutes, so this is measured around every round.
+/// virtual cores within minutes, so this is measured around each round without turns.
 pub fn core_to_core_latency(a: usize, b: usize) -> f64 {
     rounds::median((0..5).map(|_| ping_pong(a, b)).collect())
 }

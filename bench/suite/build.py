@@ -1,6 +1,6 @@
 """Builds everything that is measured, and copies it into one directory.
 
-Measurements use only these copies, so a later build or edit in the repository cannot change what a run measures.
+A later build or edit of the product therefore cannot change what a run measures. The Python benchmarks are not copied.
 """
 
 from __future__ import annotations

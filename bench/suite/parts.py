@@ -42,7 +42,7 @@ PARTS = {
     "native": Part(300, rounds=15),
     "growth": Part(360, "growth"),
     "python": Part(750),
-    "arguments": Part(180, rounds=15),
+    "arguments": Part(330, rounds=15),
     "results": Part(120),
     "footprint": Part(420),
     "redis": Part(90, needs_servers=True),
@@ -75,6 +75,7 @@ def measure(workspace: Workspace, names: list[str]) -> bool:
     run = build | {"machine": machine.describe(), "linux": kernel, "date": time.strftime("%Y-%m-%d")}
 
     failed = []
+    measured: list[results.Measurement] = []
     start = deadline = time.monotonic()
     for name in names or PARTS:
         begun, path = time.monotonic(), directory / f"{name}.jsonl"
@@ -86,8 +87,8 @@ def measure(workspace: Workspace, names: list[str]) -> bool:
         )
         if problem:
             failed.append(name)
-        everything = [found for part in PARTS for found in results.read_part(directory / f"{part}.jsonl")]
-        results.write(workspace.data, results.replace_parts(earlier, results.Run(run, everything)))
+        measured += results.read_part(path)
+        results.write(workspace.data, results.replace_parts(earlier, results.Run(run, measured)))
     print(f"{'total':12}{time.monotonic() - start:4.0f} s  The logs are in {directory}")
     if failed:
         print(f"To measure the failed parts again: {workspace.command('measure', *failed)}")
