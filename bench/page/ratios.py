@@ -11,8 +11,10 @@ from bench.suite.results import Measurement
 # A ratio whose name starts with one of these shows only its range, because its median does not repeat between runs.
 # bench/page/agreement.py prints the names.
 RANGE_ONLY = (
+    "call-miss-waiting, n=10000, threads=1: onceflight scoped /",
     "eviction-large,",
     "eviction-longest,",
+    "replay-one-key,",
 )
 
 
