@@ -6,9 +6,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use onceflight::idempotency::Begin;
-use onceflight::store::{Claim, Response, Settled, Store};
+use onceflight::store::{Claim, PostgresStore, Response, Settled, Store};
 use onceflight::{ErrorKind, IdempotencyTable};
 use postgres::Client as Sql;
+use test_support::proxy::Proxy;
 
 use crate::flaky::{Flaky, Operation};
 use crate::harness::*;
@@ -113,6 +114,32 @@ fn other_calls_fail_as_in_an_outage() {
     failed(stores[0].read(&key(), deadline()));
     failed(stores[1].read_many(&[&key()], deadline()));
     failed(stores[2].forget(&key(), deadline()));
+}
+
+/// A caller keeps waiting after an error about the lock. One late reply must not end that wait, but
+/// a server that stays unreachable must.
+#[test]
+fn late_reply_is_attributed_only_to_a_recent_lock() {
+    eventually("a round within the grace period", || {
+        let schema = Schema::new();
+        let (proxies, url) = Proxy::for_url(&schema.url());
+        let store = PostgresStore::open(&url).unwrap();
+        let read_reports_lock = |timeout| {
+            let error = store.read(&key(), Instant::now() + timeout).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Store, "{error}");
+            error.to_string().contains("the table of onceflight is locked")
+        };
+        let _lock = hold(&schema, EXCLUSIVE);
+        let start = Instant::now();
+        let has_found_lock = read_reports_lock(STORE_TIMEOUT);
+
+        proxies[0].freeze();
+        let is_attributed = read_reports_lock(SHORT);
+        (has_found_lock && start.elapsed() < HEARTBEAT_GRACE).then(|| {
+            assert!(is_attributed, "a timeout in the grace period should report the lock");
+            assert!(!read_reports_lock(HEARTBEAT_GRACE), "a later timeout should not");
+        })
+    });
 }
 
 #[test]
