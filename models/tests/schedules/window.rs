@@ -124,7 +124,8 @@ fn evictions_within_a_shard_respect_the_byte_limit() {
             }
             s.spawn(|| f.table.forget(&12).unwrap());
         });
-        let cached = old_keys.clone().chain([A, B, A2]).filter_map(|key| f.table.get(&key).unwrap());
+        let cached =
+            old_keys.clone().chain([A, B, A2]).filter_map(|key| f.table.get(&key).unwrap());
         let weight: u64 = cached.map(|value| value.made_by).sum();
         assert_eq!(f.table.stats().completed_bytes, weight);
         for key in old_keys {

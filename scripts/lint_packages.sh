@@ -1,0 +1,12 @@
+#!/usr/bin/env bash
+# Runs rustfmt and clippy's default lints on the packages that no suite lints: lint_packages.sh
+# This is not a step of `make test`, because the benchmarks need a newer Rust and many more dependencies.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-target}/lint
+
+for package in bench demo fuzz models; do
+    manifest=$package/Cargo.toml
+    cargo fmt --check --manifest-path "$manifest"
+    cargo clippy --locked --manifest-path "$manifest" --all-targets --all-features -- -D warnings
+done
