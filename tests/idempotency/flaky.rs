@@ -41,6 +41,9 @@ pub enum Fault {
     Fail,
     /// The store applies the call, but the caller gets an error.
     LoseReply,
+    /// The store applies the call, but the caller gets this error.
+    #[allow(dead_code, reason = "for tests/store")]
+    ReplaceReply(Error),
     /// The call reaches the store when the gate opens, unless its deadline passes first.
     DelayRequest(Arc<Gate>),
     /// The store applies the call, and the reply waits at the gate.
@@ -249,6 +252,7 @@ impl Flaky {
             Some(Fault::LoseReply) => {
                 act(&*self.store).and(Err(Error::store("injected loss of the reply")))
             }
+            Some(Fault::ReplaceReply(error)) => act(&*self.store).and(Err(error)),
             Some(Fault::DelayRequest(gate)) if gate.pass(deadline) => act(&*self.store),
             Some(Fault::DelayReply(gate)) => {
                 let reply = act(&*self.store);

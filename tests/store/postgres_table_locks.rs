@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use onceflight::idempotency::Begin;
 use onceflight::store::{Claim, PostgresStore, Response, Settled, Store};
-use onceflight::{ErrorKind, IdempotencyTable};
+use onceflight::{Error, ErrorKind, IdempotencyTable};
 use postgres::Client as Sql;
 use test_support::proxy::Proxy;
 
-use crate::flaky::{Flaky, Operation};
+use crate::flaky::{Fault, Flaky, Operation};
 use crate::harness::*;
 use crate::postgres_server::{Schema, key};
 
@@ -29,6 +29,10 @@ fn hold(schema: &Schema, statement: &str) -> Sql {
     let mut sql = schema.connect();
     sql.batch_execute(&format!("BEGIN; {statement}")).unwrap();
     sql
+}
+
+fn reports_lock(error: &Error) -> bool {
+    error.to_string().contains("the table of onceflight is locked")
 }
 
 /// Waits until a store has sent `count` probes of the table's lock.
@@ -93,6 +97,35 @@ fn batch_without_a_timeout_outlasts_the_lock() {
     });
 }
 
+/// The release of the first claim must free the key, but must not end the caller's next lead.
+#[test]
+fn claim_that_is_granted_as_the_lock_ends_runs_once() {
+    let schema = Schema::new();
+    let postgres = Arc::new(schema.open());
+    let lock = hold(&schema, EXCLUSIVE);
+    let late_reply = eventually("an error about the lock", || {
+        postgres.read(&key(), Instant::now() + STORE_TIMEOUT).err().filter(reports_lock)
+    });
+    drop(lock);
+
+    let store = Flaky::wrap(postgres);
+    store.next(Operation::Claim, Fault::ReplaceReply(late_reply));
+    let release = store.hold_next(Operation::Release);
+    let builder = IdempotencyTable::builder().lease(LONG).store_timeout(MAX_WAIT);
+    let table = builder.at_most_once().over(store.clone()).unwrap();
+    let begin = || table.request("payment").timeout(MAX_WAIT).begin().unwrap();
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            store.wait_ended(Operation::Claim, 2);
+            release.open();
+        });
+        let Begin::Lead(lead) = begin() else { panic!("the caller should lead") };
+        store.wait_ended(Operation::Release, 1);
+        lead.complete(Response::new(200, b"paid")).unwrap();
+    });
+    assert!(matches!(begin(), Begin::Replayed(response) if response.data() == b"paid"));
+}
+
 #[test]
 fn stale_response_is_served_under_a_lock_that_allows_reads() {
     let schema = Schema::new();
@@ -127,7 +160,7 @@ fn late_reply_is_attributed_only_to_a_recent_lock() {
         let read_reports_lock = |timeout| {
             let error = store.read(&key(), Instant::now() + timeout).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Store, "{error}");
-            error.to_string().contains("the table of onceflight is locked")
+            reports_lock(&error)
         };
         let _lock = hold(&schema, EXCLUSIVE);
         let start = Instant::now();
