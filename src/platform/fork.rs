@@ -31,20 +31,33 @@ pub(crate) fn register() -> u64 {
 pub(crate) fn run_in_child(work: impl FnOnce()) {
     use std::os::unix::process::ExitStatusExt;
     use std::panic::{AssertUnwindSafe, catch_unwind};
+    use std::time::{Duration, Instant};
 
-    const HANG_TIMEOUT_SECONDS: u32 = 60;
+    const HANG_TIMEOUT: Duration = Duration::from_secs(60);
+    const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+    let start = Instant::now();
     let mut status = 0;
     // SAFETY: The C library supports allocation after a fork, and the child exits without returning
     // to the test harness. `status` is valid for writes.
     unsafe {
         let child = libc::fork();
         if child == 0 {
-            libc::alarm(HANG_TIMEOUT_SECONDS);
             libc::_exit(i32::from(catch_unwind(AssertUnwindSafe(work)).is_err()));
         }
         assert!(child > 0, "the fork failed");
-        assert_eq!(child, libc::waitpid(child, &raw mut status, 0));
+        // The parent enforces the timeout, because a child can hang while it blocks all signals.
+        loop {
+            let reaped = libc::waitpid(child, &raw mut status, libc::WNOHANG);
+            if reaped != 0 {
+                assert_eq!(child, reaped);
+                break;
+            }
+            if start.elapsed() >= HANG_TIMEOUT {
+                libc::kill(child, libc::SIGKILL);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
     }
     let status = std::process::ExitStatus::from_raw(status);
     assert!(status.success(), "the child failed: {status}");
