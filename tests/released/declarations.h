@@ -300,6 +300,7 @@ FUNCTION(onceflight_table_free, void(onceflight_table *));
 FUNCTION(onceflight_strerror, const char *(int32_t));
 FUNCTION(onceflight_err_name, const char *(int32_t));
 FUNCTION(onceflight_last_error, int32_t(char *, size_t *));
+FUNCTION(onceflight_last_error_is_contended, int32_t(void));
 FUNCTION(onceflight_options_new, onceflight_options *(void));
 FUNCTION(onceflight_options_free, void(onceflight_options *));
 FUNCTION(onceflight_options_set_completed_ttl_ms, int32_t(onceflight_options *, uint64_t));

@@ -12,6 +12,8 @@ mod flags;
 #[cfg(feature = "cli")]
 mod languages;
 #[cfg(feature = "cli")]
+mod missed;
+#[cfg(feature = "cli")]
 mod program;
 #[cfg(feature = "cli")]
 mod stored;

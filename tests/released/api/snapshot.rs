@@ -194,6 +194,7 @@ use onceflight::ffi::onceflight_insert_object as _;
 use onceflight::ffi::onceflight_inspect as _;
 use onceflight::ffi::onceflight_keep_loaded as _;
 use onceflight::ffi::onceflight_last_error as _;
+use onceflight::ffi::onceflight_last_error_is_contended as _;
 use onceflight::ffi::onceflight_last_failure as _;
 use onceflight::ffi::onceflight_lead as _;
 use onceflight::ffi::onceflight_lead_details as _;

@@ -282,6 +282,10 @@ class JobsOfC19d0c5(JobsOf82f168f):
     fixture = "c19d0c5/jobs"
 
 
+class JobsOf9e3ecfd(JobsOf82f168f):
+    fixture = "9e3ecfd/jobs"
+
+
 class Orders(Case):
     fixture, has_notes = "5f91736/proxy", True
 
@@ -387,6 +391,10 @@ class OrdersOf5436e1c(OrdersOfCcb6520):
 
 class OrdersOfC19d0c5(OrdersOfCcb6520):
     fixture = "c19d0c5/proxy"
+
+
+class OrdersOf9e3ecfd(OrdersOfCcb6520):
+    fixture = "9e3ecfd/proxy"
 
 
 class OrdersOfD6d4f8b(Orders):

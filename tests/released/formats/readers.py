@@ -95,3 +95,7 @@ class ReadersOf5436e1c(Readers):
 
 class ReadersOfC19d0c5(Readers):
     fixture = "c19d0c5/readers"
+
+
+class ReadersOf9e3ecfd(Readers):
+    fixture = "9e3ecfd/readers"
