@@ -82,7 +82,7 @@ def main() -> None:
 
     contents = summary()
     copy_pages(contents, pages)
-    shutil.copy(ROOT / "book.toml", book)
+    shutil.copy(ROOT / "docs" / "book.toml", book)
     shutil.copy(ROOT / "docs" / "site.css", book)
     (pages / "SUMMARY.md").write_text(contents, encoding="utf-8")
 

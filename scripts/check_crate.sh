@@ -13,7 +13,7 @@ rm -rf "$CARGO_TARGET_DIR/package"
 cargo package --locked --allow-dirty --no-verify --package onceflight
 tar -xzf "$CARGO_TARGET_DIR"/package/onceflight-*.crate -C "$work"
 cargo new --vcs none "$work/program"
-cp demo/examples/threads.rs "$work/program/src/main.rs"
+cp examples/demo/examples/threads.rs "$work/program/src/main.rs"
 [[ ${1:-} != --locked ]] || cp Cargo.lock "$work/program"
 cd "$work/program"
 cargo add onceflight --path ../onceflight-*

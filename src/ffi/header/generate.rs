@@ -19,9 +19,10 @@ const FFI_PREAMBLE: &str = "\
 
 /// Returns the name and the text of each header.
 pub fn generate(root: &Path) -> [(&'static str, String); 2] {
+    let config = cbindgen::Config::from_file(root.join(".config/cbindgen.toml"));
     let mut output = Vec::new();
     cbindgen::Builder::new()
-        .with_config(cbindgen::Config::from_root_or_default(root))
+        .with_config(config.expect("cannot read cbindgen.toml"))
         .with_src(root.join("src/ffi/mod.rs"))
         .generate()
         .expect("cbindgen cannot parse src/ffi")

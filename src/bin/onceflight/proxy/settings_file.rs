@@ -5,7 +5,7 @@
 //! comment. A line with two plausible meanings is rejected, because a misread cookie name can make
 //! the proxy serve one user's page to another.
 //!
-//! This file depends only on `std`, so that `fuzz/` can include it.
+//! This file depends only on `std`, so that `tests/fuzz/` can include it.
 
 const QUOTES: [char; 2] = ['"', '\''];
 

@@ -7,17 +7,17 @@
 #![no_main]
 #![allow(dead_code, reason = "the included modules also serve the proxy's writer")]
 
-#[path = "../../src/bin/onceflight/http1/decode.rs"]
+#[path = "../../../src/bin/onceflight/http1/decode.rs"]
 mod decode;
-#[path = "../../src/bin/onceflight/http1/header_case.rs"]
+#[path = "../../../src/bin/onceflight/http1/header_case.rs"]
 mod header_case;
-#[path = "../../src/bin/onceflight/http1/malformed.rs"]
+#[path = "../../../src/bin/onceflight/http1/malformed.rs"]
 mod malformed;
-#[path = "../../src/bin/onceflight/http1/parse.rs"]
+#[path = "../../../src/bin/onceflight/http1/parse.rs"]
 mod parse;
-#[path = "../../src/bin/onceflight/http1/reader.rs"]
+#[path = "../../../src/bin/onceflight/http1/reader.rs"]
 mod reader;
-#[path = "../../src/bin/onceflight/http1/syntax.rs"]
+#[path = "../../../src/bin/onceflight/http1/syntax.rs"]
 mod syntax;
 
 /// Replaces the proxy's socket, which is the reader's default stream.

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs a target under libFuzzer: fuzz/run.sh TARGET SECONDS [libFuzzer's options]
+# Runs a target under libFuzzer: tests/fuzz/run.sh TARGET SECONDS [libFuzzer's options]
 #
 # TARGET is restore, calls, http1, json, multipart or settings. The instrumentation needs a nightly Rust. FUZZ_PROFILE=dev
-# builds faster and fuzzes more slowly. Failing inputs go to fuzz/artifacts and the corpus to fuzz/corpus; git ignores both.
+# builds faster and fuzzes more slowly. Failing inputs go to artifacts/ and the corpus to corpus/ here; git ignores both.
 set -euo pipefail
 cd "$(dirname "$0")"
 target=$1 seconds=$2

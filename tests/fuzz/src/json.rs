@@ -5,7 +5,7 @@
 
 #![no_main]
 
-#[path = "../../src/http/payload/json.rs"]
+#[path = "../../../src/http/payload/json.rs"]
 mod json;
 
 use libfuzzer_sys::fuzz_target;

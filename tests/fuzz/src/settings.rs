@@ -5,7 +5,7 @@
 
 #![no_main]
 
-#[path = "../../src/bin/onceflight/proxy/settings_file.rs"]
+#[path = "../../../src/bin/onceflight/proxy/settings_file.rs"]
 mod settings_file;
 
 use libfuzzer_sys::fuzz_target;

@@ -4,9 +4,9 @@
 #![no_main]
 
 #[allow(dead_code, reason = "the session tests use more kinds of call than this target")]
-#[path = "../../tests/session/calls.rs"]
+#[path = "../../session/calls.rs"]
 mod calls;
-#[path = "../../tests/session/model.rs"]
+#[path = "../../session/model.rs"]
 #[allow(dead_code)]
 mod model;
 

@@ -5,7 +5,7 @@
 
 #![no_main]
 
-#[path = "../../src/http/payload/multipart.rs"]
+#[path = "../../../src/http/payload/multipart.rs"]
 mod multipart;
 
 use std::sync::atomic::{AtomicU64, Ordering};
