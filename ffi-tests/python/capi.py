@@ -289,7 +289,9 @@ class Api:
     def __init__(self):
         library = ctypes.CDLL(LIBRARY)
         for name, (result, arguments) in SIGNATURES.items():
-            function = getattr(library, f"onceflight_{name}")
+            function = getattr(library, f"onceflight_{name}", None)
+            if function is None:  # The core library lacks it. A test that calls it fails with AttributeError.
+                continue
             function.restype, function.argtypes = result, arguments
             setattr(self, name, function)
 
