@@ -31,6 +31,8 @@ mod idempotency;
 mod interim;
 mod malformed;
 mod memory;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod name_servers;
 mod operate;
 mod outcomes;
 mod process;

@@ -41,6 +41,8 @@ mod flaky;
 mod harness;
 #[cfg(feature = "stores")]
 mod leader_connection;
+#[cfg(all(feature = "stores", target_os = "linux", target_env = "gnu"))]
+mod name_servers;
 #[cfg(feature = "sqlite")]
 mod processes;
 #[cfg(feature = "stores")]

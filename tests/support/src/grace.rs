@@ -2,7 +2,6 @@
 //! ten seconds, and one second in a debug build with `ONCEFLIGHT_TEST_GRACE=1`.
 
 use std::env;
-use std::process::Command;
 use std::time::Duration;
 
 const VARIABLE: &str = "ONCEFLIGHT_TEST_GRACE";
@@ -15,13 +14,5 @@ pub fn with_short_period(test: &str, work: impl FnOnce()) {
     if env::var_os(VARIABLE).is_some() {
         return work();
     }
-    let child = Command::new(env::current_exe().expect("this program"))
-        .args([test, "--exact", "--nocapture"])
-        .env(VARIABLE, TIME.as_secs().to_string())
-        .output()
-        .expect("a process");
-    let [stdout, stderr] = [child.stdout, child.stderr].map(|it| String::from_utf8(it).unwrap());
-    println!("{stdout}");
-    eprintln!("{stderr}");
-    assert!(stdout.contains("test result: ok. 1 passed"), "{test}: {}", child.status);
+    crate::run_again(test, &[(VARIABLE, TIME.as_secs().to_string().as_ref())]);
 }

@@ -9,7 +9,7 @@ use http::header::{CONNECTION, CONTENT_LENGTH, HOST, RETRY_AFTER};
 use http::{HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use tokio::runtime;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::options::{CheckOptions, KEY};
 use crate::http1::Writer;
@@ -17,6 +17,9 @@ use crate::net::BoxError;
 
 /// Only this many bytes of a body are compared.
 const MAX_BODY: usize = 1 << 20;
+
+/// A longer timeout could overflow the deadline.
+const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub struct CheckClient<'o>(pub &'o CheckOptions);
 
@@ -33,9 +36,9 @@ pub type RequestError = String;
 
 impl CheckClient<'_> {
     pub fn send(&self, key: Option<&str>, body: &[u8]) -> Result<CheckResponse, RequestError> {
-        self.with_timeout(async {
+        self.with_timeout(async |deadline| {
             let (head, mut incoming) =
-                self.0.server.send(self.request(key, body)).await?.into_parts();
+                self.0.server.send(self.request(key, body), deadline).await?.into_parts();
             let mut body = Vec::new();
             while body.len() < MAX_BODY
                 && let Some(frame) = incoming.frame().await
@@ -51,9 +54,9 @@ impl CheckClient<'_> {
 
     /// Closes the connection as soon as the request is sent, to simulate a network failure.
     pub fn send_and_disconnect(&self, key: &str, body: &[u8]) -> Result<(), RequestError> {
-        self.with_timeout(async {
+        self.with_timeout(async |deadline| {
             let (head, body) = self.request(Some(key), body).into_parts();
-            let mut writer = Writer::new(self.0.server.dial(false).await?);
+            let mut writer = Writer::new(self.0.server.dial(false, deadline).await?);
             let mut body = Some(body);
             writer.request(&head, body.as_ref());
             let sent = poll_fn(|cx| writer.poll_message(cx, &mut body)).await;
@@ -66,11 +69,15 @@ impl CheckClient<'_> {
     /// Runs a request on its own runtime, with the configured timeout.
     fn with_timeout<T>(
         &self,
-        work: impl Future<Output = Result<T, BoxError>>,
+        work: impl AsyncFnOnce(Instant) -> Result<T, BoxError>,
     ) -> Result<T, RequestError> {
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
-        match runtime.block_on(async { timeout(self.0.timeout, work).await }) {
+        let deadline = Instant::now() + self.0.timeout.min(MAX_TIMEOUT);
+        let result = runtime.block_on(async { timeout_at(deadline, work(deadline)).await });
+        // Dropping the runtime would wait for an unfinished lookup of the server's name.
+        runtime.shutdown_background();
+        match result {
             Ok(done) => done.map_err(|error| {
                 let why = error.source().map_or(String::new(), |source| format!(": {source}"));
                 format!("{error}{why}")

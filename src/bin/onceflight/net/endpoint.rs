@@ -17,7 +17,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::ServerName;
 use socket2::{SockAddr, SockRef, TcpKeepalive};
 use tokio::net::UnixStream;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_rustls::TlsConnector;
 
 use super::addresses::Addresses;
@@ -111,9 +111,12 @@ impl Endpoint {
     }
 
     /// Opens a connection. `is_http2` selects the protocol that ALPN offers.
-    pub async fn dial(&self, is_http2: bool) -> io::Result<Stream> {
+    ///
+    /// `resolve_by` limits only the lookup of the name. A caller passes its own deadline, so that the
+    /// error can name a lookup that has used up the time.
+    pub async fn dial(&self, is_http2: bool, resolve_by: Instant) -> io::Result<Stream> {
         let stream = match &self.address {
-            Address::Network(addresses) => addresses.connect().await?,
+            Address::Network(addresses) => addresses.connect(resolve_by).await?,
             Address::Socket(path) => loop {
                 match UnixStream::connect(path).await {
                     // The backlog is full, and there is no notification when it drains.
@@ -137,6 +140,7 @@ impl Endpoint {
     pub async fn send(
         &self,
         request: Request<Full<Bytes>>,
+        resolve_by: Instant,
     ) -> Result<Response<Incoming>, BoxError> {
         // Like nginx, the parser accepts malformed headers that are unambiguous.
         let mut http1 = http1::Builder::new();
@@ -146,17 +150,17 @@ impl Endpoint {
             .allow_spaces_after_header_name_in_responses(true)
             .ignore_invalid_headers_in_responses(true);
         let (mut sender, connection) =
-            http1.handshake(TokioIo::new(self.dial(false).await?)).await?;
+            http1.handshake(TokioIo::new(self.dial(false, resolve_by).await?)).await?;
         tokio::spawn(connection);
         Ok(sender.send_request(request).await?)
     }
 
     /// Opens an HTTP/2 connection with prior knowledge.
-    pub async fn connect_http2<B>(&self) -> io::Result<http2::SendRequest<B>>
+    pub async fn connect_http2<B>(&self, resolve_by: Instant) -> io::Result<http2::SendRequest<B>>
     where
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static,
     {
-        let stream = TokioIo::new(self.dial(true).await?);
+        let stream = TokioIo::new(self.dial(true, resolve_by).await?);
         let mut http2 = http2::Builder::new(TokioExecutor::new());
         let handshake = http2.max_header_list_size(MAX_HEAD).handshake(stream);
         let (http2, connection) = handshake.await.map_err(io::Error::other)?;

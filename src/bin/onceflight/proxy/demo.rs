@@ -15,7 +15,7 @@ use http_body_util::{BodyExt, Full};
 use onceflight::layers::Step;
 use tokio::runtime::{self, Runtime};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::command::CommandError;
 use crate::net::{Body, Endpoint};
@@ -132,7 +132,7 @@ async fn send(proxy: &Endpoint, (path, order): DemoRequest) -> Option<()> {
             request.method(Method::POST).header(KEY, format!("\"{key}\"")).body(Full::from(body))
         }
     };
-    let response = proxy.send(request.ok()?).await.ok()?;
+    let response = proxy.send(request.ok()?, Instant::now() + TIMEOUT).await.ok()?;
     let is_right = response.status() == StatusCode::OK;
     response.into_body().collect().await.ok().filter(|_| is_right).map(drop)
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, WWW_AUTHENTICATE};
 use http::{request, response};
+use tokio::time::Instant;
 
 use super::activity::{Activity, RequestBody};
 use super::protocol::Protocol;
@@ -37,8 +38,9 @@ impl Connection {
         to: &Endpoint,
         is_http2: bool,
         idle_timeout: Duration,
+        resolve_by: Instant,
     ) -> io::Result<Box<Self>> {
-        let protocol = Protocol::new(to, is_http2, idle_timeout).await?;
+        let protocol = Protocol::new(to, is_http2, idle_timeout, resolve_by).await?;
         let (activity, idle_timer) = Default::default();
         Ok(Box::new(Self { protocol, activity, idle_timer, is_authenticated: false }))
     }

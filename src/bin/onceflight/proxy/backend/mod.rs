@@ -37,7 +37,7 @@ use http_body_util::BodyExt;
 use onceflight::layers::HttpBody;
 use onceflight::layers::internal::{grant, preflight};
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tower_service::Service;
 
 use super::headers::HopHeaders;
@@ -241,8 +241,9 @@ impl BackendClient {
     async fn connect(&self, exchange: &Exchange, waits: bool) -> Result<Box<Connection>, Failure> {
         let Backend { endpoint, outage, idle_timeout, .. } = &*self.backend;
         loop {
-            let connecting = Connection::new(endpoint, exchange.is_http2, *idle_timeout);
-            let connected = timeout(exchange.idle_timeout.min(CONNECT_TIMEOUT), connecting).await;
+            let deadline = Instant::now() + exchange.idle_timeout.min(CONNECT_TIMEOUT);
+            let connecting = Connection::new(endpoint, exchange.is_http2, *idle_timeout, deadline);
+            let connected = timeout_at(deadline, connecting).await;
             let error = match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok(connection) => {
                     outage.end();

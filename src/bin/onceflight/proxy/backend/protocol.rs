@@ -19,6 +19,7 @@ use http_body::{Body, SizeHint};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 
 use super::activity::{Activity, RequestBody, TrackedBody};
 use super::failure::Failure;
@@ -60,11 +61,13 @@ impl Protocol {
         endpoint: &Endpoint,
         is_http2: bool,
         idle_timeout: Duration,
+        resolve_by: Instant,
     ) -> io::Result<Self> {
         if is_http2 {
-            return Ok(Self::Http2(endpoint.connect_http2().await?, endpoint.scheme(), None));
+            let sender = endpoint.connect_http2(resolve_by).await?;
+            return Ok(Self::Http2(sender, endpoint.scheme(), None));
         }
-        let stream = endpoint.dial(false).await?;
+        let stream = endpoint.dial(false, resolve_by).await?;
         let reader = Reader::new(stream.clone(), MAX_HEAD);
         let writer = Some(Writer::new(stream.clone()));
         Ok(Self::Http1(Http1 { stream, reader, writer, idle_timeout, rejected_upload: None }))
