@@ -86,6 +86,39 @@ fn task_outlasts_a_burst_behind_a_caller_without_time() {
     });
 }
 
+/// Returns a table whose responses are stale from the start.
+fn open_stale(world: &World) -> IdempotencyTable {
+    let builder = IdempotencyTable::builder().ttl(LONG).stale_for(LONG).renew_before(LONG);
+    builder.store_timeout(STORE_TIMEOUT).open(&world.url).unwrap()
+}
+
+#[test]
+fn stale_response_is_served_during_a_burst() {
+    repeat_after_stall(|| {
+        let world = World::new(&SQLITE);
+        let table = open_stale(&world);
+        table.run("page", response)?;
+        let _writer = BusyWriter::start(path(&world), LONG);
+        let begun = eventually("a claim that misses the lock", || match table.begin("page") {
+            Ok(Begin::Lead(_)) => None,
+            begun => Some(begun),
+        });
+        assert!(matches!(begun?, Begin::Replayed(stale) if stale.data() == b"done"));
+        Ok(())
+    });
+}
+
+#[test]
+fn caller_without_a_stale_response_outlasts_a_burst() {
+    repeat_after_stall(|| {
+        let world = World::new(&SQLITE);
+        let table = open_stale(&world);
+        let _burst = BusyWriter::start(path(&world), BURST + STORE_TIMEOUT);
+        assert!(matches!(table.begin("page")?, Begin::Lead(_)));
+        Ok(())
+    });
+}
+
 #[test]
 fn own_timeout_ends_a_claim() {
     let (world, table) = open(STORE_TIMEOUT);
