@@ -3,8 +3,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use onceflight::ErrorKind;
 use onceflight::idempotency::Builder;
+use onceflight::store::{Claim, Claimed, RecordKey, Token};
+use onceflight::{ErrorKind, Fingerprint};
 
 use crate::support::*;
 
@@ -152,6 +153,41 @@ fn slow_check_postpones_the_next_one() {
     check.open();
     lead_until_check(2);
     assert!(start.elapsed() > 9 * DELAY);
+}
+
+/// Requests a missed response as a follower of any release does, and returns the key of the copy.
+fn request_copy(process: &Process, key: &str) -> RecordKey {
+    let owner = Fingerprint::of([b""]);
+    let scope = [&b"\0onceflight: missed"[..], owner.as_bytes()].concat();
+    let id = RecordKey::new("", key).unwrap().id();
+    let name = [&id.0[..], Fingerprint::of(None::<&[u8]>).as_bytes()].concat();
+    let claim = Claim {
+        token: Token(*b"missed responses"),
+        fingerprint: None,
+        lease: Some(LONG),
+        keep: Some(LONG),
+        take_over: false,
+        watch: false,
+        following: None,
+    };
+    let request = RecordKey::new(&scope, &name).unwrap();
+    let claimed = process.store().claim(&request, &claim, Instant::now() + MAX_WAIT).unwrap();
+    let Claimed::Lead(grant) = claimed else { panic!("the request is new") };
+    RecordKey::new(&scope, [&name[..], &grant.epoch.to_be_bytes()].concat()).unwrap()
+}
+
+#[test]
+fn leader_deletes_its_copy_once_it_has_expired() {
+    const COPY_TTL: Duration = Duration::from_secs(3);
+    let [one] = processes(uncached);
+    let copy = request_copy(&one, "k");
+    let start = Instant::now();
+    wait_until("the deletion of the copy", || {
+        one.begin("k").lead().complete(response(1)).unwrap();
+        one.flaky.ended(Operation::Evict) > 0
+    });
+    assert!(start.elapsed() >= COPY_TTL);
+    assert_eq!(Ok(false), one.store().evict(&copy, Instant::now() + MAX_WAIT));
 }
 
 /// Starts callers while the first read is held back, and returns how many reads they make.
