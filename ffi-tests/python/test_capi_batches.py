@@ -74,6 +74,14 @@ class InMemory(unittest.TestCase):
         self.addCleanup(api.batch_free, batch.pointer)
         return batch
 
+    def test_a_batch_that_polls_gets_its_turn(self) -> None:
+        table = self.table(b"memory:")
+        lead = begin(table, b"busy").lead
+        polling, waiting = self.batch(table, b"busy"), self.batch(table, b"busy")
+        self.assertEqual([polling.next(0), polling.next(0), waiting.next(1), waiting.next(1)], [(PENDING, [])] * 4)
+        self.assertEqual(api.cancel(table, lead), OK)
+        self.assertEqual((waiting.next(0), polling.next(0)), ((PENDING, []), (LEAD, [0])))
+
     def test_each_request_gets_its_outcome(self) -> None:
         table = self.table()
         complete(table, begin(table, b"done").lead, b"old")

@@ -12,7 +12,7 @@ from typing import Any, Callable
 import wsgi_servers
 
 from stores import PATIENCE, Sqlite, Thread, on_every_store
-from support import onceflight, python
+from support import onceflight, python, until_waiting
 
 
 def doubled(keys: list[str]) -> list[str]:
@@ -214,6 +214,20 @@ class Cases:
 class InMemory(Cases, unittest.TestCase):
     def open(self, **options: Any) -> onceflight.Table:
         return onceflight.Table(**options)
+
+    def test_a_batch_that_is_working_delays_no_takeover(self) -> None:
+        table = self.open(offer=3600)
+        lead = table.begin("followed")
+
+        def work(keys: list[str]) -> list[str]:
+            if keys == ["own"]:
+                follower = Thread(lambda: table.run("followed", lambda: "taken over", timeout=PATIENCE))
+                until_waiting(table, 2)
+                lead.cancel()
+                follower.result()
+            return doubled(keys)
+
+        self.assertEqual(table.run_many(["own", "followed"], work), ["ownown", "taken over"])
 
 
 @on_every_store
