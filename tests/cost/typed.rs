@@ -4,7 +4,7 @@ use std::hash::BuildHasher;
 use std::hint::black_box;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use onceflight::{Begin, Builder, DedupTable, Lead, Role, TryBegin};
@@ -37,6 +37,7 @@ pub const WORKLOADS: &[Workload] = &[
     workload("async_request_hit", async_request_hit),
     workload("async_timeout_hit", async_timeout_hit),
     workload("async_miss", async_miss),
+    workload("async_follower_poll", async_follower_poll),
     workload("run_hit", run_hit),
     workload("run_miss", run_miss),
     workload("scoped_hit", scoped_hit),
@@ -255,6 +256,24 @@ fn async_miss(rounds: usize) -> usize {
     counted(rounds, |round| {
         assert_eq!(Role::Led, poll_once(table.run_async(&keys[round], load(1))).unwrap().role);
     })
+}
+
+/// Polls a follower that has no event, as happens when another caller has polled their work.
+fn async_follower_poll(rounds: usize) -> usize {
+    struct Unscheduled;
+
+    impl Wake for Unscheduled {
+        fn wake(self: Arc<Self>) {}
+    }
+
+    // The table has its own type, so that this workload does not change the inlining of the others.
+    let table: DedupTable<u8, u8> = DedupTable::new();
+    let waker = Waker::from(Arc::new(Unscheduled));
+    let mut cx = Context::from_waker(&waker);
+    let mut leader = pin!(table.run_async(&1, std::future::pending()));
+    let mut follower = pin!(table.run_async(&1, std::future::pending()));
+    assert!(leader.as_mut().poll(&mut cx).is_pending());
+    counted(rounds, |_| assert!(follower.as_mut().poll(&mut cx).is_pending()))
 }
 
 /// The baseline of `scoped_hit`.

@@ -162,3 +162,11 @@ fn future_contains_its_work_only_once() {
     let max = work * 13 / 10;
     assert!(sizes.iter().all(|&size| size <= max), "{sizes:?} for work of {work} bytes");
 }
+
+/// A runtime copies a task's future when it spawns it, and keeps one for every follower.
+#[test]
+fn future_of_run_async_is_small() {
+    const MAX_SIZE: usize = 640;
+    let size = size_of_val(&Table::new().run_async("k", ready(NEW)));
+    assert!(size <= MAX_SIZE, "the future has {size} bytes");
+}

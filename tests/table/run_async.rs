@@ -91,6 +91,22 @@ fn follower_that_moves_to_another_task_is_woken_there() {
     assert_eq!(expect_value(&mut moved), (7, Role::Shared));
 }
 
+/// A poll with an unchanged waker takes a fast path, which must miss no kind of event.
+#[test]
+fn follower_that_keeps_its_waker_sees_each_event() {
+    let table = Table::new();
+    let lead = table.begin("k").lead();
+    let mut successor = Task::waiting(table.run_async("k", async { 7 }));
+    let mut follower = Task::waiting(table.run_async("k", unused()));
+    let mut impatient = Task::new(table.request("k").timeout(SHORT).run_async(unused()));
+    wait_until("the timeout", || {
+        impatient.step().map(|result| assert_eq!(ErrorKind::Timeout, kind(result))).is_some()
+    });
+    lead.cancel().unwrap();
+    assert_eq!(expect_value(&mut successor), (7, Role::Led));
+    assert_eq!(expect_value(&mut follower), (7, Role::Shared));
+}
+
 #[test]
 fn work_is_dropped_with_last_caller() {
     let table = Table::new();
