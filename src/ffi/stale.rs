@@ -60,7 +60,7 @@ pub unsafe extern "C" fn onceflight_stale(
 /// Replaces the key's cached response. The new response has the request's TTL, `stale_for_ms`,
 /// `renew_before_ms` and fingerprint.
 ///
-/// If the call succeeds, the key is never vacant during the replacement, so no other caller starts
+/// If the call succeeds, the key is never free during the replacement, so no other caller starts
 /// the work. With a store, a call that fails after it has claimed the key can lose the old response.
 ///
 /// If the key is in flight, an in-memory table behaves as in onceflight_insert. With a store, this
