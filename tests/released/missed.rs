@@ -14,7 +14,7 @@ const REQUEST_KEY: &[u8] = b"\x73\x0f\x8a\xfe\xfd\xf4\xf1\x29\x8b\x5d\xc1\x33\x0
     \xd2\x34\x68\x0d\xca\x93\xd3\xf1\x80\xfc\x5c\x18\x3c\xee\xc5\x6d";
 const REQUEST_TOKEN: Token = Token(*b"missed responses");
 
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(100);
 
 #[test]
 fn request_of_9e3ecfd_gets_its_copy() {
