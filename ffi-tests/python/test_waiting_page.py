@@ -41,7 +41,7 @@ WAITING = 409, "still working on it"
 LOCK_IS_BUSY = 409, "We can’t process your form right now"
 NOT_ACCEPTED = 402, "Your request was not accepted"
 MAY_BE_CHARGED = 500, "You may have been charged."
-NOT_CHARGED = 503, "You haven’t been charged."
+NOT_CHARGED = 503, "You haven’t been charged this time."
 
 REPEATABLE_VIEWS = "repeatable", "lock", "field-lock", "key"
 

@@ -237,12 +237,12 @@ impl Problem {
                 );
             }
             Self::LengthRequired => {
-                "Nothing was executed, because this server can't read a chunked body. Send the \
-                 request again with a Content-Length, and with the same key."
+                "This request wasn't executed, because the server can't read a chunked body. Send \
+                 it again with a Content-Length, and with the same key."
             }
             Self::RequestIncomplete => {
-                "Nothing was executed, because the body was truncated. Send the whole request \
-                 again, with the same key."
+                "This request wasn't executed, because its body was truncated. Send the whole \
+                 request again, with the same key."
             }
             Self::Unavailable => {
                 "This request wasn't executed, because the server can't reach its key store. An \
@@ -257,8 +257,8 @@ impl Problem {
                  had no key, check its effect before you send it again."
             }
             Self::NothingHappened => {
-                "Nothing was executed, because a preliminary step failed. Send the request again \
-                 later, with the same key."
+                "This request wasn't executed, because a preliminary step failed. An earlier one \
+                 with the key may have been. Send it again later, with the same key."
             }
             Self::RecordCorrupt => {
                 "The request was executed before, so the server doesn't execute it again. Look up the result, and don't send \

@@ -82,7 +82,7 @@ fn payment_and_record_commit_together() {
         assert!(tx.batch_execute("SELECT 1 / 0").is_err());
         response_with(201)
     });
-    assert_eq!((aborted.status().as_u16(), &*problem(&aborted)), (503, "unavailable"));
+    assert_eq!((aborted.status().as_u16(), &*problem(&aborted)), (503, "commit-failed"));
     let unkeyed = Request::put("/pay").body("100").expect("a request");
     let aborted = bank.pay(&processes[0], unkeyed, |tx| {
         assert!(tx.batch_execute("SELECT 1 / 0").is_err());

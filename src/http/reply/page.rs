@@ -18,7 +18,7 @@ struct Notice {
 }
 
 const NOT_CHARGED: &str = "You haven’t been charged.";
-/// The text for cases in which the server hasn't checked for an earlier execution.
+/// The text for cases in which an earlier request with the key may have been executed.
 const NOT_THIS_TIME: &str = "You haven’t been charged this time. If you sent this form before, you may have been charged \
      then.";
 const MAY_BE_CHARGED: &str = "You may have been charged.";
@@ -84,7 +84,7 @@ impl Problem {
             ),
             Self::NothingHappened => (
                 "Something went wrong",
-                NOT_CHARGED,
+                NOT_THIS_TIME,
                 "Wait a minute, then go back, and send it again.".into(),
             ),
             Self::Unavailable | Self::Overloaded => (
@@ -149,6 +149,13 @@ pub(super) mod tests {
         for problem in [Problem::Unavailable, Problem::Overloaded, Problem::RequestIncomplete] {
             assert_eq!(problem.notice().payment, NOT_THIS_TIME, "{problem:?}");
         }
+    }
+
+    /// A repeatable handler can charge and time out, and then fail to reach the bank in its retry.
+    #[test]
+    fn handler_without_an_effect_allows_for_an_earlier_charge() {
+        assert_eq!(Problem::NothingHappened.notice().payment, NOT_THIS_TIME);
+        assert!(Problem::NothingHappened.detail().contains("An earlier one"));
     }
 
     #[test]

@@ -30,9 +30,9 @@ impl Idempotency {
     /// With `Onceflight-Keep: yes`, any response is stored. With `Retry-After`, any 4xx rolls the
     /// transaction back.
     ///
-    /// A handler therefore reports a failure by its status. If the commit fails, the client gets
-    /// [`CommitFailed`](Problem::CommitFailed), and the next request with the key finds out whether
-    /// the transaction was committed.
+    /// A handler therefore reports a failure by its status. If the record's write or the commit
+    /// fails, the client gets [`CommitFailed`](Problem::CommitFailed), and the next request with the
+    /// key finds out whether the transaction was committed.
     ///
     /// Begin the transaction just for this call, because the transaction keeps its locks while the
     /// request waits for an earlier request with the same key. A request that has no key and needs
@@ -98,9 +98,10 @@ impl Idempotency {
         let mut tx_lead = TransactionLead { lead: Some(lead), tx: &mut tx, written: None, unknown };
         let carried_out = settlement.apply(&mut tx_lead);
         let written = carried_out.and_then(|()| tx_lead.written.ok_or(ErrorKind::Stale.into()));
-        match written.map(|written| written.commit(tx)) {
-            Ok(Ok(())) => self.first_with(settlement.for_proxy, &method, response),
-            Ok(Err(error)) => {
+        match written.and_then(|written| written.commit(tx)) {
+            Ok(()) => self.first_with(settlement.for_proxy, &method, response),
+            // The handler has run, so no error may tell the client that nothing was executed.
+            Err(error) => {
                 let mut refusal = self.refuse_with_error(to, &Problem::CommitFailed, error);
                 if to.is_proxy {
                     // The proxy may safely forward a retry, because this server finds out from the
@@ -109,7 +110,6 @@ impl Idempotency {
                 }
                 refusal
             }
-            Err(error) => self.refuse_with_error(to, &Problem::of(&error), error),
         }
     }
 }

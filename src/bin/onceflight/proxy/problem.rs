@@ -75,7 +75,7 @@ impl ProxyProblem {
             ),
         };
         let detail = match self {
-            Self::RequestInvalid => format!("Nothing was executed: {why}."),
+            Self::RequestInvalid => format!("This request wasn't executed: {why}."),
             Self::Overloaded | Self::BackendUnreachable => format!(
                 "This request didn't reach the backend. Send it again later, with the same key. For the proxy's operator: {why}."
             ),
@@ -126,14 +126,15 @@ pub fn for_operator(response: &mut Response<Reply>, store: &dyn Any) {
     let (title, detail) = match problem {
         Problem::Overloaded if store.downcast_ref().is_some_and(MemoryStore::is_full) => (
             "The key store is full",
-            "Nothing was executed. The stored responses have reached --max-kept. Send the request \
-             again later, with the same key."
+            "This request wasn't executed: the stored responses have reached --max-kept. An \
+             earlier one with the key may have been. Send it again later, with the same key."
                 .into(),
         ),
         Problem::Overloaded => (
             "The proxy has no capacity for the request",
             format!(
-                "Nothing was executed: {}. Send it again later, with the same key.",
+                "This request wasn't executed: {}. An earlier one with the key may have been. Send \
+                 it again later, with the same key.",
                 limit(response.extensions().get())
             ),
         ),
