@@ -13,7 +13,7 @@ from sqlalchemy.exc import OperationalError
 
 from onceflight._once import leases, recovery
 from onceflight._once import work as _work
-from onceflight._once.sqlalchemy import dedicated_connection, drivers
+from onceflight._once.sqlalchemy import dedicated_connection, drivers, turns
 from onceflight._once.sqlalchemy import session as _sqlalchemy_session
 from onceflight.flask import once
 from onceflight.sqlalchemy import create_tables, decide, unknown_outcomes
@@ -247,7 +247,7 @@ class SnapshotsInMysql(Mysql, Case):
         with self.app.app_context():
             create_tables(self.db.session)
         with mock.patch.object(
-            dedicated_connection.DedicatedConnection, "serialized", nullcontext
+            turns.Turns, "take", lambda *_: nullcontext()
         ):  # The claims now run concurrently, as in two processes.
             for order in range(10):
                 requests = [Thread(self.app.test_client().post, f"/{order}") for _ in range(2)]

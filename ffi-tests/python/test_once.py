@@ -294,7 +294,7 @@ class Lifecycle(Sqlite, unittest.TestCase):
         with mock.patch.object(leases, "scheduler"):
             work = self.begin(key="k1", only_database=True)
             work.set_response(PAID)
-            self.in_background = renewals.append
+            self.send_heartbeat = renewals.append
             work._lease._heartbeat()
             work.mark(self.records)
             work._lease._heartbeat()
@@ -302,7 +302,7 @@ class Lifecycle(Sqlite, unittest.TestCase):
 
             work = self.begin(key="k2", only_database=True)
             work.set_response(PAID)
-            self.in_background = lambda _: work.mark(self.records)  # The view commits while a renewal is in flight.
+            self.send_heartbeat = lambda _: work.mark(self.records)  # The view commits while a renewal is in flight.
             work._lease._heartbeat()
             self.assertEqual((work._has_mark, states()[0]), (True, (1,)))
 

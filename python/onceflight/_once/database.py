@@ -35,6 +35,9 @@ class Database(Protocol):
     def in_background(self, operation: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
         """Like ``transact``, but for a thread that isn't serving a request."""
 
+    def send_heartbeat(self, renew: Callable[[Records], None]) -> None:
+        """Like ``in_background``, but ahead of the claims that wait for a connection."""
+
 
 def restarting_before_write(records: Records, restart: Callable[[], object]) -> Records:
     """Wraps ``records`` so that the first write calls ``restart``, which must begin a new SQLite transaction.

@@ -17,8 +17,9 @@ def is_autocommit(connection: Connection) -> bool:
     driver: Any = connection.connection.dbapi_connection
     if connection.dialect.name == "sqlite":
         return getattr(driver, "isolation_level", "") is None and not in_sqlite_transaction(connection)
-    if hasattr(driver, "get_autocommit"):  # In MySQL drivers, ``autocommit`` is a setter method.
-        return bool(driver.get_autocommit())
+    # In MySQL drivers, ``autocommit`` is a setter method. Older adapters of asynchronous drivers hide the getter.
+    if getter := getattr(connection.connection.driver_connection, "get_autocommit", None):
+        return bool(getter())
     return getattr(driver, "autocommit", False) is True
 
 
