@@ -1,0 +1,142 @@
+"""The same payment view in three frameworks. It reads the order, waits for the bank, and saves the receipt.
+
+The server calls one of the three factories, and `Settings` arrives as JSON in the variable `SHOP`.
+"""
+
+import json
+import os
+import time
+from collections.abc import Callable, Iterator
+from typing import Annotated, Any, NamedTuple
+
+from sqlalchemy import create_engine, make_url, text
+from sqlalchemy.orm import Session
+
+BANK_SECONDS = 0.2
+SCHEMA = "CREATE TABLE receipts (id bigint PRIMARY KEY)"
+FIND_RECEIPT = "SELECT id FROM receipts WHERE id = :order"
+SAVE_RECEIPT = "INSERT INTO receipts VALUES (:order)"
+FIND_USER = "SELECT 1"
+
+urlpatterns: list[Any] = []
+
+
+class Settings(NamedTuple):
+    url: str
+    has_once: bool
+    pool_size: int
+    loads_user: bool
+    """Whether the request queries its user before the view, and so holds a connection while it claims its key."""
+
+
+def _settings() -> Settings:
+    return Settings(**json.loads(os.environ["SHOP"]))
+
+
+def _protection(once: Callable[..., Any]) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    return once(lock="order {order}", repeatable=True) if _settings().has_once else lambda view: view
+
+
+def _pay(session: Session, order: int) -> str:
+    if session.scalar(text(FIND_RECEIPT), {"order": order}) is None:
+        time.sleep(BANK_SECONDS)
+        session.execute(text(SAVE_RECEIPT), {"order": order})
+        session.commit()
+    return "paid"
+
+
+def flask() -> Any:
+    from flask import Flask
+    from flask_sqlalchemy import SQLAlchemy
+
+    from onceflight.flask import Idempotency, once
+
+    settings = _settings()
+    app = Flask(__name__)
+    app.config["SQLALCHEMY_DATABASE_URI"] = settings.url
+    db = SQLAlchemy(app, engine_options={"pool_size": settings.pool_size})
+    if settings.has_once:
+        Idempotency(app, user=lambda: "ada")
+
+    @app.before_request
+    def load_user() -> None:
+        if settings.loads_user:
+            db.session.execute(text(FIND_USER))
+
+    @app.post("/<int:order>")
+    @_protection(once)
+    def pay(order: int) -> str:
+        return _pay(db.session(), order)
+
+    return app
+
+
+def fastapi() -> Any:
+    from fastapi import Depends, FastAPI
+
+    from onceflight.fastapi import IdempotencyMiddleware, once
+
+    settings = _settings()
+    app = FastAPI()
+    engine = create_engine(settings.url, pool_size=settings.pool_size)
+    if settings.has_once:
+        app.add_middleware(IdempotencyMiddleware)
+
+    def open_session() -> Iterator[Session]:
+        with Session(engine) as session:
+            if settings.loads_user:
+                session.execute(text(FIND_USER))
+            yield session
+
+    @app.post("/{order}")
+    @_protection(once)
+    def pay(order: int, session: Annotated[Session, Depends(open_session)]) -> str:
+        return _pay(session, order)
+
+    return app
+
+
+def django() -> Any:
+    from django.conf import settings as django_settings
+    from django.core.management import call_command
+    from django.core.wsgi import get_wsgi_application
+    from django.db import connection, transaction
+    from django.http import HttpResponse
+    from django.urls import path
+
+    settings = _settings()
+    url = make_url(settings.url)
+    database = {
+        "ENGINE": f"django.db.backends.{url.get_backend_name()}",
+        "NAME": url.database,
+        "USER": url.username,
+        "HOST": url.host,
+        "PORT": url.port,
+        "CONN_MAX_AGE": None,
+    }
+    django_settings.configure(
+        ALLOWED_HOSTS=["127.0.0.1"],
+        SECRET_KEY="of a benchmark",
+        ROOT_URLCONF=__name__,
+        DATABASES={"default": database},
+        INSTALLED_APPS=["onceflight.django"] if settings.has_once else [],
+        MIDDLEWARE=["onceflight.django.IdempotencyMiddleware"] if settings.has_once else [],
+    )
+    application = get_wsgi_application()
+    if settings.has_once:
+        call_command("migrate", verbosity=0)
+    from onceflight.django import once
+
+    @_protection(once)
+    def pay(request: object, order: int) -> Any:
+        with transaction.atomic(savepoint=False), connection.cursor() as cursor:
+            if settings.loads_user:
+                cursor.execute(FIND_USER)
+            cursor.execute(FIND_RECEIPT.replace(":order", "%s"), [order])
+            if cursor.fetchone() is None:
+                time.sleep(BANK_SECONDS)
+                cursor.execute(SAVE_RECEIPT.replace(":order", "%s"), [order])
+        return HttpResponse("paid")
+
+    urlpatterns.append(path("<int:order>", pay))
+    return application
