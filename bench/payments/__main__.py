@@ -28,8 +28,9 @@ DRIVERS = {"postgres": "postgresql+psycopg", "mysql": "mysql+mysqldb"}
 CLIENTS = 16
 TURN_SECONDS = 3.0
 REQUEST_TIMEOUT = 120.0
+# These are SQLAlchemy's defaults.
 DEFAULT_POOL_SIZE = 5
-"""SQLAlchemy's default. Its pool opens up to ten further connections."""
+DEFAULT_MAX_OVERFLOW = 10
 
 orders = itertools.count(1)
 
@@ -40,6 +41,7 @@ def main() -> None:
     parser.add_argument("--databases", nargs="+", choices=DRIVERS, default=DRIVERS)
     parser.add_argument("--round-trip", type=float, default=5, help="in milliseconds")
     parser.add_argument("--pool-size", type=int, default=DEFAULT_POOL_SIZE)
+    parser.add_argument("--max-overflow", type=int, default=DEFAULT_MAX_OVERFLOW)
     parser.add_argument("--load-user", action="store_true", help="query the database before the view")
     parser.add_argument("--rounds", type=int, default=5)
     options = parser.parse_args()
@@ -49,7 +51,8 @@ def main() -> None:
             ports = []
             for has_once in False, True:
                 url = create_database(database, options.round_trip / 1000)
-                ports.append(start(servers, framework, Settings(url, has_once, options.pool_size, options.load_user)))
+                settings = Settings(url, has_once, options.pool_size, options.max_overflow, options.load_user)
+                ports.append(start(servers, framework, settings))
             # The first round only opens the connections.
             rounds = [[measure(port) for port in ports] for _ in range(1 + options.rounds)][1:]
         plain, protected = (statistics.median(rates) for rates in zip(*rounds))

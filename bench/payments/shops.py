@@ -25,6 +25,7 @@ class Settings(NamedTuple):
     url: str
     has_once: bool
     pool_size: int
+    max_overflow: int
     loads_user: bool
     """Whether the request queries its user before the view, and so holds a connection while it claims its key."""
 
@@ -54,7 +55,7 @@ def flask() -> Any:
     settings = _settings()
     app = Flask(__name__)
     app.config["SQLALCHEMY_DATABASE_URI"] = settings.url
-    db = SQLAlchemy(app, engine_options={"pool_size": settings.pool_size})
+    db = SQLAlchemy(app, engine_options={"pool_size": settings.pool_size, "max_overflow": settings.max_overflow})
     if settings.has_once:
         Idempotency(app, user=lambda: "ada")
 
@@ -78,7 +79,7 @@ def fastapi() -> Any:
 
     settings = _settings()
     app = FastAPI()
-    engine = create_engine(settings.url, pool_size=settings.pool_size)
+    engine = create_engine(settings.url, pool_size=settings.pool_size, max_overflow=settings.max_overflow)
     if settings.has_once:
         app.add_middleware(IdempotencyMiddleware)
 

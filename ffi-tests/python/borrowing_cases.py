@@ -139,6 +139,10 @@ def pay_on_dedicated_connection(shop, free, order, key=None):
     return payment.result()
 
 
+def load_user_first(shop):
+    shop.app.before_request_funcs[None] = [lambda: shop.session.execute(text("SELECT 1")).close()]
+
+
 def on_each_idle_connection(shop, statement):
     """Returns the first value of each result. The statement's effect outlasts the checkout."""
     with ExitStack() as stack:
@@ -162,8 +166,32 @@ class TestPayments:
 
     def test_a_request_that_holds_the_last_connection_waits_for_no_other(self):
         with busy_worker(POSTGRES, pool_size=2, max_overflow=0) as (_, shop, free), shop.engine.connect():
-            shop.app.before_request_funcs[None] = [lambda: shop.session.execute(text("SELECT 1")).close()]
+            load_user_first(shop)
             assert pay_on_dedicated_connection(shop, free, 1) == 200
+
+    def test_a_request_that_holds_a_connection_does_not_make_its_pool_grow(self):
+        with busy_worker(POSTGRES) as (_, shop, free):
+            load_user_first(shop)
+            assert pay_on_dedicated_connection(shop, free, 1) == 200
+
+    def test_a_pool_without_overflow_lends_a_second_connection(self):
+        with busy_worker(POSTGRES, max_overflow=0) as (_, shop, _):
+            load_user_first(shop)
+            assert Thread(shop.pay, 1).result() == 200
+
+    def test_a_listener_that_selects_a_tenant_for_each_transaction_charges_nobody_twice(self):
+        with Database(POSTGRES) as database, FlaskShop(database.url, {}) as shop, ExitStack() as turn:
+            database.admin.exec_driver_sql("CREATE SCHEMA tenant")
+            for path in "tenant", "public":
+                with shop.engine.begin() as connection:
+                    connection.exec_driver_sql(f"SET LOCAL search_path TO {path}")
+                    onceflight.sqlalchemy.create_tables(connection)
+            select_tenant = "SET LOCAL search_path TO tenant, public"
+            event.listen(shop.engine, "begin", lambda each: each.connection.cursor().execute(select_tenant))
+            assert shop.pay(0, "first") == 200
+            shop.line = dedicated_connection_of(shop.engine).turns
+            turn.enter_context(shop.line.take(Purpose.CLAIM, nothing))
+            assert (pay_on_dedicated_connection(shop, turn.close, 0, "first"), shop.charges) == (200, [0])
 
     def test_a_view_at_the_bank_keeps_the_last_connection(self):
         with busy_worker(POSTGRES, LOCK, pool_size=2, max_overflow=0) as (database, shop, free):

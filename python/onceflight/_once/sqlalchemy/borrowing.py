@@ -2,6 +2,8 @@
 
 - Borrowing never waits, because the request may hold one of the pool's connections already, and could deadlock.
 - It takes only connections that the application has opened, so a pool that only onceflight uses stays empty.
+- It gives a request a second connection only from a pool without overflow, whose owner has chosen its limit. Any other
+  pool would grow to two connections per thread, which a server that is sized by the number of threads rejects.
 - It leaves a connection for each running view that has none, because that view may charge before it saves the receipt.
 - It takes at most half of the pool, so that locked records don't stall the application's other pages.
 
@@ -43,12 +45,7 @@ class Borrowing:
         self._views: WeakSet[View] = WeakSet()
 
     def try_take(self, pool: Any) -> Optional[ConnectionPoolEntry]:
-        """Removes an idle connection from the pool. Pass it to `connect`, and call ``note_return`` after closing it."""
-        # A subclass may have its own rules for a checkout.
-        if type(pool) not in (QueuePool, AsyncAdaptedQueuePool):
-            return None
-        if not all(hasattr(pool, name) for name in PRIVATE_MEMBERS):
-            return None
+        """Removes an idle connection from a pool that `lends`. Pass it to `connect`, and then call ``note_return``."""
         with self._changed:
             if self._borrowed + 1 > _capacity(pool) / 2 or self._spare(pool) < 1:
                 return None
@@ -83,6 +80,14 @@ class Borrowing:
         return _capacity(pool) - pool.checkedout() - sum(not view.has_connection for view in self._views)
 
 
+def lends(pool: Any, *, is_second: bool) -> bool:
+    """Returns whether a pool can lend at all. ``is_second`` means that the request may hold one of its connections."""
+    # A subclass may have its own rules for a checkout.
+    if type(pool) not in (QueuePool, AsyncAdaptedQueuePool):
+        return False
+    return all(hasattr(pool, name) for name in PRIVATE_MEMBERS) and (not is_second or pool._max_overflow == 0)
+
+
 def _capacity(pool: QueuePool) -> float:
     return math.inf if pool._max_overflow < 0 else pool.size() + pool._max_overflow
 
@@ -91,4 +96,5 @@ def connect(engine: Engine, entry: ConnectionPoolEntry) -> Connection:
     """Checks out an entry as its pool would, with the application's listeners. Closing returns it to that pool."""
     source: Any = copy(engine.pool)
     source._do_get = lambda: entry
-    return Connection(engine, source.connect())
+    # Instrumentation may have replaced the instance's method with one that is bound to the original pool.
+    return Connection(engine, type(source).connect(source))
