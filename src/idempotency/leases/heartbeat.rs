@@ -6,7 +6,7 @@
 use std::sync::{Arc, Weak};
 
 use super::driver::LeadDriver;
-use crate::idempotency::pool::{Lane, OnTimer, Timer, WorkerPool};
+use crate::idempotency::workers::pool::{Lane, OnTimer, Timer, WorkerPool};
 use crate::platform::signals::catch_panic;
 use crate::store::Store;
 use crate::store::many::split_batch;

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::housekeeper::{Cleanup, Housekeeper};
 use crate::error::Error;
-use crate::idempotency::aux_keys::AuxRecord;
+use crate::idempotency::auxiliary::keys::AuxRecord;
 use crate::idempotency::hook::{SettledLead, Settlement};
 use crate::platform::clock::{self, Timestamp, from_now};
 use crate::platform::signals::catch_panic;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::{env, fs};
 
 use crate::fingerprint::Fingerprint;
-use crate::idempotency::listener::{Listener, WeakListener};
+use crate::idempotency::remote::listener::{Listener, WeakListener};
 use crate::platform::fork;
 use crate::platform::sync::{StaticMutex, static_mutex};
 use crate::store::Store;
@@ -57,7 +57,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::idempotency::pool::WorkerPool;
+    use crate::idempotency::workers::pool::WorkerPool;
     use crate::store::MemoryStore;
 
     /// Otherwise a table whose server is full would use the records of another server.

@@ -1,15 +1,16 @@
-//! Requests and reads a copy for a follower that has missed a lead. See `missed.rs`.
+//! Requests and reads a copy for a follower that has missed a lead. See
+//! `auxiliary/missed_responses.rs`.
 
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::Error;
+use crate::idempotency::auxiliary::missed_responses::Records;
 use crate::idempotency::group::{SeenLead, Sequence};
-use crate::idempotency::missed::Records;
-use crate::idempotency::pool::{Lane, WorkerPool};
 use crate::idempotency::request::ClaimRequest;
 use crate::idempotency::table::StoreTable;
+use crate::idempotency::workers::pool::{Lane, WorkerPool};
 use crate::platform::clock::{self, Timestamp, from_now};
 use crate::platform::sync::Mutex;
 use crate::store::Response;

@@ -15,12 +15,12 @@ use crate::error::{Error, ErrorKind, RunError};
 struct WorkError(Arc<dyn Any + Send + Sync>);
 
 /// Wraps the error of a leader's work.
-pub(super) fn wrap<E: Send + Sync + 'static>(error: &Arc<E>) -> Error {
+pub(in crate::idempotency) fn wrap<E: Send + Sync + 'static>(error: &Arc<E>) -> Error {
     Error::from(ErrorKind::Cancelled).with_source(WorkError(Arc::clone(error) as _))
 }
 
 /// Returns the type of the work's error, or `None` for an error of the table.
-pub(super) fn type_of(error: &Error) -> Option<TypeId> {
+pub(in crate::idempotency) fn type_of(error: &Error) -> Option<TypeId> {
     unwrap(error).map(|work_error| (**work_error).type_id())
 }
 

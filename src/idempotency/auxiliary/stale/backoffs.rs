@@ -1,6 +1,6 @@
 //! The failed refreshes of this process, by record, in bounded memory.
 
-use crate::idempotency::generations::Generations;
+use crate::idempotency::remote::recent_records::Generations;
 use crate::platform::clock;
 use crate::platform::sync::Mutex;
 use crate::store::RecordId;
@@ -29,7 +29,7 @@ impl Backoffs {
 #[cfg(all(test, not(onceflight_shuttle)))]
 mod tests {
     use super::*;
-    use crate::idempotency::generations::GENERATION_LEN;
+    use crate::idempotency::remote::recent_records::GENERATION_LEN;
     use crate::table::internal::Refresh;
 
     #[test]

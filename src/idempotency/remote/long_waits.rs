@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::generations::Generations;
+use super::recent_records::Generations;
 use crate::platform::clock::{self, Nanos, Timestamp};
 use crate::platform::sync::Mutex;
 use crate::store::RecordId;

@@ -7,9 +7,9 @@ use crate::store::RecordId;
 
 /// The number of records in one generation. The records that were inserted most recently are
 /// remembered: at least this many, and at most twice as many.
-pub(super) const GENERATION_LEN: usize = 16 * 1024;
+pub(in crate::idempotency) const GENERATION_LEN: usize = 16 * 1024;
 
-pub(super) struct Generations<T> {
+pub(in crate::idempotency) struct Generations<T> {
     current: HashMap<RecordId, T>,
     previous: HashMap<RecordId, T>,
 }

@@ -12,13 +12,13 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
-use super::group::Sequence;
+use super::Sequence;
 use crate::platform::fork;
 use crate::platform::sync::{Mutex, MutexGuard};
 use crate::store::RecordId;
 
-/// The tracked keys of one shard of [`LocalGroups`](super::group::LocalGroups).
-pub(super) struct ForgetLog {
+/// The tracked keys of one shard of [`LocalGroups`](super::LocalGroups).
+pub(in crate::idempotency) struct ForgetLog {
     keys: Mutex<HashMap<RecordId, KeyState>>,
     /// The fork generation of the process that created the table.
     generation: u64,

@@ -18,14 +18,16 @@
 //! before that `forget`. A `forget` in another process is noticed only by the group's next claim,
 //! because followers don't query the store.
 
+pub(super) mod forget_log;
+pub(super) mod work_error;
+
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::forgets::{ForgetLog, TrackedKey};
-use super::listener::Subscription;
+use self::forget_log::{ForgetLog, TrackedKey};
+use super::remote::listener::Subscription;
 use super::request::ClaimRequest;
-use super::work_error;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{NEVER, Timestamp};
 use crate::store::{RecordId, RecordKey, Response, Token};

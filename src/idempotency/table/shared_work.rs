@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use super::request::ClaimRequest;
-use super::table::StoreTable;
+use super::StoreTable;
 use crate::error::Error;
+use crate::idempotency::request::ClaimRequest;
 use crate::table::internal::SharedWork;
 
 /// Keeps the work for a key registered while this caller waits for it.

@@ -23,9 +23,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::notify::Notify;
-use super::pool::WorkerPool;
 use crate::error::{Error, ErrorKind};
+use crate::idempotency::workers::notify::Notify;
+use crate::idempotency::workers::pool::WorkerPool;
 use crate::platform::clock::{self, Timestamp};
 use crate::platform::signals::catch_panic;
 use crate::platform::sync::{Condvar, Mutex};

@@ -7,7 +7,7 @@ use crate::platform::sync::{Condvar, Mutex};
 use crate::table::internal::Waker;
 
 #[derive(Default)]
-pub(super) struct Notify {
+pub(in crate::idempotency) struct Notify {
     is_notified: Mutex<bool>,
     condvar: Condvar,
 }

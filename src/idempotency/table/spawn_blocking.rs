@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::thread;
 
-use super::table::StoreTable;
+use super::StoreTable;
 use crate::platform::oneshot;
 use crate::platform::sync::Mutex;
 

@@ -1,5 +1,5 @@
 //! Remembers the versions of a key's records at the time at which its guard was granted.
-//! `replace.rs` uses them to tell the old response from a newer one.
+//! `replace/` uses them to tell the old response from a newer one.
 
 #![cfg_attr(not(feature = "capi-core"), allow(dead_code, reason = "only the C ABI replaces"))]
 
@@ -14,10 +14,10 @@ const MAX_BASELINES: usize = 4096;
 /// The baselines of this table's guards, oldest first. A baseline must outlast the lead of its
 /// guard, which a `forget` removes from the registry.
 #[derive(Default)]
-pub(super) struct Baselines(Mutex<VecDeque<Baseline>>);
+pub(in crate::idempotency) struct Baselines(Mutex<VecDeque<Baseline>>);
 
 /// The records of a key when its guard was granted.
-pub(super) struct Baseline {
+pub(in crate::idempotency) struct Baseline {
     /// The ID of the guard's lead.
     pub guard: u64,
     pub record: Version,
@@ -26,7 +26,7 @@ pub(super) struct Baseline {
 
 /// Identifies the contents of a record.
 #[derive(Clone, Copy)]
-pub(super) enum Version {
+pub(in crate::idempotency) enum Version {
     Missing,
     Epoch(u64),
     /// The record couldn't be read, or a running leader may still write it.
