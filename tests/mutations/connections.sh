@@ -17,9 +17,9 @@ mutate command-holds-no-connection command_keeps_a_connection src/bin/onceflight
     's/_connection: store\.hold_connection\(key\)/_connection: None/'
 
 # The pool.
-mutate timer-closes-the-held-connection batch_keeps_a_connection src/store/pool.rs \
+mutate timer-closes-the-held-connection batch_keeps_a_connection src/store/pool/mod.rs \
     's/if (state\.retention\.try_remove\(&idle\.connection\))/if $1 || true/'
-mutate renewal-closes-the-held-connection leader_completes_although_the_server_refuses_connections src/store/pool.rs \
+mutate renewal-closes-the-held-connection leader_completes_although_the_server_refuses_connections src/store/pool/mod.rs \
     's/&& (self\.pool\.state\.lock\(\)\.retention\.try_remove\(connection\))/&& ($1 || true)/'
 
 # The stores.
@@ -47,5 +47,5 @@ tls large-redis-is-full large_redis_that_stops_behind_a_proxy_fails_fast_without
     's/spare < AMPLE_CAPACITY/spare < i64::MAX/'
 tls stopped-node-is-full cluster_node_that_stops_behind_a_proxy_fails_fast redis/connection.rs \
     's/settings\.topology == Topology::Single &&//'
-tls memcached-never-full memcached_with_few_connections_serves_all stream/secure.rs \
+tls memcached-never-full memcached_with_few_connections_serves_all net/stream/secure.rs \
     's/starts_with\(MEMCACHED_IS_FULL\)/starts_with(MEMCACHED_IS_FULL) && false/'

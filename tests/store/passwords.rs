@@ -1,4 +1,4 @@
-//! Opening a mistyped URL shows no password. `src/store/password/tests.rs` has the property test.
+//! Opening a mistyped URL shows no password. `src/store/common/redact/tests.rs` has the property test.
 
 use onceflight::store::{self, PostgresStore};
 

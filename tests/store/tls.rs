@@ -78,7 +78,7 @@ fn fails(url: &str, why: &str) {
     assert!(error.contains(why), "{url}: {error}");
 }
 
-/// The verification rules themselves are tested in `src/store/tls.rs`.
+/// The verification rules themselves are tested in `src/store/net/tls/mod.rs`.
 fn server_certificates_are_verified(start: Start) {
     let (ours, other) = (Authority::new(), Authority::new());
     let trusting = |url: &str, client: &Authority| {

@@ -9,7 +9,7 @@ use super::driver::LeadDriver;
 use crate::idempotency::workers::pool::{Lane, OnTimer, Timer, WorkerPool};
 use crate::platform::signals::catch_panic;
 use crate::store::Store;
-use crate::store::many::split_batch;
+use crate::store::api::batch::split_batch;
 
 /// Minimum number of due leads for a batch. If fewer are due, they are renewed concurrently, with
 /// one call each.

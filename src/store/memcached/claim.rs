@@ -2,7 +2,7 @@
 
 use super::item::{Item, span};
 use super::{Decision, Observed, wall};
-use crate::store::rules::{ClaimDecision, RecordSummary, decide_claim};
+use crate::store::common::rules::{ClaimDecision, RecordSummary, decide_claim};
 use crate::store::{Claim, Claimed, Grant, Held, RecordKey, RecordState};
 
 pub(super) fn decide(

@@ -24,7 +24,7 @@ use std::time::Duration;
 use super::wall;
 use crate::fingerprint::Fingerprint;
 use crate::platform::clock::{self, ENDLESS, Nanos};
-use crate::store::grace::grace;
+use crate::store::common::expiry_grace::grace;
 use crate::store::{Held, RecordKey, RecordState, Response, Token};
 
 const VERSION: u8 = 1;

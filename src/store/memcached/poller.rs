@@ -9,7 +9,7 @@ use std::time::Instant;
 use crate::error::Error;
 use crate::platform::clock::{self, Nanos, Timestamp};
 use crate::platform::sync::{Condvar, Mutex};
-use crate::store::process_local::ProcessLocal;
+use crate::store::common::process_local::ProcessLocal;
 use crate::store::{Heard, News};
 
 const MIN_INTERVAL: Nanos = 2_000_000;

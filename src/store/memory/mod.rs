@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use self::listener::MemoryListener;
 use self::state::{MemoryRecords, MemoryRow, RowId, after, time_left};
-use super::rules::{ClaimDecision, decide_claim, decide_settle};
+use super::common::rules::{ClaimDecision, decide_claim, decide_settle};
 use super::{
     Capabilities, Claim, Claimed, Grant, Held, News, Record, RecordId, RecordKey, RecordState,
     Release, Response, Settled, Store, Token, Undecided,

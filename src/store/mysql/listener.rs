@@ -13,8 +13,8 @@ use super::wire::value;
 use crate::error::Error;
 use crate::platform::clock::{self, Nanos, Timestamp};
 use crate::platform::sync::{Condvar, Mutex};
+use crate::store::common::process_local::ProcessLocal;
 use crate::store::pool::require_spare_capacity;
-use crate::store::process_local::ProcessLocal;
 use crate::store::{Heard, News, RecordId};
 
 /// Bounds of the polling interval, in nanoseconds.

@@ -11,8 +11,8 @@ use mysql_common::proto::MySerialize;
 
 use super::url::{MysqlSecurity, MysqlSettings};
 use super::wire::{MysqlWire, WireError};
-use crate::store::hosts::Address;
-use crate::store::stream::Stream;
+use crate::store::net::hosts::Address;
+use crate::store::net::stream::Stream;
 
 /// The first byte of an authentication switch request, and of a packet with more auth data.
 const AUTH_SWITCH: u8 = 0xfe;

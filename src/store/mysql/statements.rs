@@ -1,7 +1,7 @@
 //! The texts of the statements, and the positions of their parameters.
 
 use crate::store::MysqlStatement;
-use crate::store::grace::grace;
+use crate::store::common::expiry_grace::grace;
 use crate::store::sql::{SqlParam, SqlParams, sql_text};
 
 /// The server's clock in microseconds since the Unix epoch, independent of the time zone.

@@ -186,7 +186,7 @@ impl crate::store::Transaction for Transaction<'_> {
         store.claim_in(self, key, claim)
     }
 
-    crate::store::transaction::impl_settle_methods!();
+    crate::store::api::transaction::impl_settle_methods!();
 
     /// COMMIT succeeds even if the server has already rolled the transaction back. A savepoint
     /// detects that case, because releasing the savepoint fails outside a transaction.

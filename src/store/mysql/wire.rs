@@ -18,9 +18,9 @@ use mysql_common::proto::{Binary, Text};
 use mysql_common::row::RowDeserializer;
 use mysql_common::value::ServerSide;
 
+use crate::store::net::stream::{Stream, Tls};
 use crate::store::sql::SqlParam;
 use crate::store::sql::rows::SqlRow;
-use crate::store::stream::{Stream, Tls};
 
 /// The reason why a command failed.
 pub(super) enum WireError {

@@ -14,7 +14,7 @@ pub(super) fn explain(server: &str, error: tokio_postgres::Error) -> SqlFault {
 fn classify(server: &str, error: &tokio_postgres::Error) -> SqlFault {
     let Some(db_error) = error.as_db_error() else {
         #[cfg(feature = "tls")]
-        if let Some(why) = crate::store::tls::explain(error) {
+        if let Some(why) = crate::store::net::tls::explain(error) {
             let text = format!("there is no TLS connection to {server}: {why}");
             return SqlFault::broken(Error::store(text));
         }

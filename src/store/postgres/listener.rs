@@ -11,8 +11,8 @@ use std::time::Instant;
 use super::connection::Connection;
 use super::server::PostgresServer;
 use crate::error::{Error, ErrorKind};
+use crate::store::common::process_local::ProcessLocal;
 use crate::store::pool::require_spare_capacity;
-use crate::store::process_local::ProcessLocal;
 use crate::store::{Heard, News};
 
 pub(super) struct PostgresListener {

@@ -12,7 +12,7 @@ use super::security::{Security, invalid};
 use super::table_lock::TableLock;
 use super::url::split_login;
 use crate::error::Error;
-use crate::store::password::MisplacedPasswords;
+use crate::store::common::redact::MisplacedPasswords;
 
 pub(super) struct PostgresServer {
     pub(super) config: Config,
@@ -79,7 +79,9 @@ fn host(host: &Host) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::password::tests::{check_mistyped_urls, check_working_urls, has_secret};
+    use crate::store::common::redact::tests::{
+        check_mistyped_urls, check_working_urls, has_secret,
+    };
 
     #[test]
     fn mistyped_urls_show_no_password() {

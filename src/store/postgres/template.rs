@@ -1,7 +1,7 @@
 //! Expands the placeholders in the files of the `sql` directory: schema-specific names, and
 //! fragments that several statements share.
 
-use crate::store::grace::grace;
+use crate::store::common::expiry_grace::grace;
 
 /// The schema that contains the tables.
 pub(super) struct Schema {

@@ -134,7 +134,7 @@ impl crate::store::Transaction for Transaction<'_> {
         store.claim_in(self, key, claim)
     }
 
-    crate::store::transaction::impl_settle_methods!();
+    crate::store::api::transaction::impl_settle_methods!();
 
     /// Detects an aborted transaction, in which the server rejects every statement. A COMMIT would
     /// roll such a transaction back, and the driver would report success.

@@ -5,7 +5,7 @@
 
 use percent_encoding::percent_decode_str;
 
-use crate::store::hosts::split_port;
+use crate::store::net::hosts::split_port;
 
 pub(super) type Parameter = (String, String);
 

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::AsyncMessage;
 
 use crate::platform::sync::Mutex;
-use crate::store::stream::{Progress, SystemSocket};
+use crate::store::net::stream::{Progress, SystemSocket};
 
 /// Maximum size of one read, which bounds the cost of zeroing the buffer beforehand.
 const MAX_READ: usize = 64 << 10;

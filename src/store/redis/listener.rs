@@ -11,8 +11,8 @@ use redis::Msg;
 use super::connection::{RedisConnection, connection_error, reply_error};
 use super::servers::RedisServers;
 use crate::error::Error;
-use crate::store::hosts::Address;
-use crate::store::process_local::ProcessLocal;
+use crate::store::common::process_local::ProcessLocal;
+use crate::store::net::hosts::Address;
 use crate::store::{Heard, News, pool};
 
 /// Idle time before a PING is sent, and also the timeout for its reply.

@@ -10,7 +10,7 @@ use super::reply::{DONE, STALE};
 use super::url::RedisSettings;
 use super::wire;
 use crate::store::Token;
-use crate::store::grace::grace;
+use crate::store::common::expiry_grace::grace;
 
 /// A server that is out of memory still accepts responses up to this many bytes, so that finished
 /// work does not run again.

@@ -7,7 +7,7 @@ use redis::{Value, from_redis_value};
 use super::connection::{RedisConnection, reply_error};
 use super::url::RedisSettings;
 use crate::error::Error;
-use crate::store::hosts::{Address, any_of};
+use crate::store::net::hosts::{Address, any_of};
 
 /// Asks the sentinels for the primary of a service.
 ///

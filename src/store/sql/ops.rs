@@ -14,8 +14,8 @@ use super::steps::{Blocking, run_blocking};
 use super::{SqlParams, SqlRun, lead};
 use crate::error::{Error, ErrorKind};
 use crate::platform::sync::AtomicU64;
-use crate::store::checkpoints::next_checkpoint;
-use crate::store::rules::decide_settle;
+use crate::store::common::checkpoint_numbers::next_checkpoint;
+use crate::store::common::rules::decide_settle;
 use crate::store::{
     Claim, Claimed, Held, Record, RecordId, RecordKey, RecordState, Release, Response, Settled,
 };

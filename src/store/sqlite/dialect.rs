@@ -6,7 +6,7 @@ use once_cell::sync::Lazy;
 use super::statements::{self, DROP_SETTLED, FIND, LOCK};
 use super::times::{self, Times};
 use crate::platform::clock;
-use crate::store::grace::grace;
+use crate::store::common::expiry_grace::grace;
 use crate::store::sql::SqlStatement;
 use crate::store::sql::caller::{DatabaseKind, Dialect, NamedValues, named};
 

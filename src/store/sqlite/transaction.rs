@@ -22,7 +22,7 @@ impl Transaction for rusqlite::Transaction<'_> {
         store.claim_in(self, key, claim)
     }
 
-    crate::store::transaction::impl_settle_methods!();
+    crate::store::api::transaction::impl_settle_methods!();
 
     fn commit(self) -> Result<(), Error> {
         rusqlite::Transaction::commit(self).map_err(|error| {

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Returns the shorter grace period for SQLite records that no other process waited for. A shorter
 /// period is enough for these records, because followers in the leader's own process read the
 /// result immediately.
-pub(super) fn short_grace() -> Duration {
+pub(in crate::store) fn short_grace() -> Duration {
     grace() / 5
 }
 
@@ -17,7 +17,7 @@ const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 
 /// Returns how long an expired record remains readable for its followers before it is deleted.
 #[cfg(not(debug_assertions))]
-pub(super) fn grace() -> Duration {
+pub(in crate::store) fn grace() -> Duration {
     DEFAULT_GRACE
 }
 
@@ -25,7 +25,7 @@ pub(super) fn grace() -> Duration {
 /// Release builds ignore the variable, because all processes that share a store must use the same
 /// grace period.
 #[cfg(debug_assertions)]
-pub(super) fn grace() -> Duration {
+pub(in crate::store) fn grace() -> Duration {
     // `ThreadSanitizer` cannot see the synchronization inside std's `LazyLock`.
     static GRACE: once_cell::sync::Lazy<Duration> = once_cell::sync::Lazy::new(|| {
         let set = std::env::var("ONCEFLIGHT_TEST_GRACE").ok();

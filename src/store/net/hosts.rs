@@ -7,7 +7,7 @@ use crate::error::Error;
 
 /// The host and port of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Address {
+pub(in crate::store) struct Address {
     pub host: String,
     pub port: u16,
 }
@@ -20,7 +20,7 @@ impl fmt::Display for Address {
 }
 
 /// Splits `HOST:PORT` or `[ADDRESS]:PORT`. The port is empty if it is missing.
-pub(super) fn split_port(host: &str) -> Option<(&str, &str)> {
+pub(in crate::store) fn split_port(host: &str) -> Option<(&str, &str)> {
     match host.strip_prefix('[') {
         Some(address) => {
             let (address, after) = address.split_once(']')?;
@@ -33,7 +33,7 @@ pub(super) fn split_port(host: &str) -> Option<(&str, &str)> {
 
 /// Pairs each item with its own deadline. Each item gets an equal share of the remaining time, so
 /// that an unresponsive host leaves time for the next.
-pub(super) fn with_deadlines<T>(
+pub(in crate::store) fn with_deadlines<T>(
     all: &[T],
     deadline: Instant,
 ) -> impl Iterator<Item = (&T, Instant)> {
@@ -45,7 +45,7 @@ pub(super) fn with_deadlines<T>(
 }
 
 /// Calls `open` for each host in order, and returns the first success.
-pub(super) fn first_success<T, C>(
+pub(in crate::store) fn first_success<T, C>(
     hosts: &[T],
     deadline: Instant,
     mut open: impl FnMut(&T, Instant) -> Result<C, Error>,
@@ -62,7 +62,7 @@ pub(super) fn first_success<T, C>(
 
 /// Like [`first_success`], for a request that any host can serve. Each host except the last gets at most
 /// one second to respond.
-pub(super) fn any_of<T, A>(
+pub(in crate::store) fn any_of<T, A>(
     hosts: &[T],
     deadline: Instant,
     mut request: impl FnMut(&T, Instant) -> Result<A, Error>,
@@ -79,7 +79,7 @@ pub(super) fn any_of<T, A>(
 /// Combines the errors of several hosts. If any host is unavailable, the combined error also counts
 /// as "unavailable", so that the caller retries. That host may be the right one: for example, a
 /// primary may still be starting while its standby is already up.
-pub(super) fn combine_errors(earlier: Option<Error>, last: Error) -> Error {
+pub(in crate::store) fn combine_errors(earlier: Option<Error>, last: Error) -> Error {
     match earlier {
         // Prefer the error of a server at its connection limit, because that server may soon accept
         // a connection.

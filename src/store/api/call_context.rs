@@ -1,7 +1,7 @@
 //! What a table and a connection pool tell each other about one store call.
 //!
-//! The methods of [`Store`](super::Store) have no parameter for this, and a user's store may wrap
-//! one of ours. A call stays on its thread, so the values are kept in thread-locals.
+//! The methods of [`Store`](crate::store::Store) have no parameter for this, and a user's store may
+//! wrap one of ours. A call stays on its thread, so the values are kept in thread-locals.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::platform::clock::{Nanos, Timestamp};
 
 /// How long a call on a reused connection waits for data, unless its store allows more. A request
 /// that fails sooner has lost its connection.
-pub(super) const REUSED_READ_TIMEOUT: Duration = Duration::from_secs(1);
+pub(in crate::store) const REUSED_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 thread_local! {
     static PRIORITY: Cell<Priority> = const { Cell::new(Priority::Ordinary) };
@@ -38,12 +38,12 @@ pub(crate) fn traced<T>(call: impl FnOnce() -> T) -> (T, Trace) {
     (result, TRACE.get())
 }
 
-pub(super) fn record_queue_time(time: Nanos) {
+pub(in crate::store) fn record_queue_time(time: Nanos) {
     let trace = TRACE.get();
     TRACE.set(Trace { queued_for: trace.queued_for.or(Some(time)), ..trace });
 }
 
-pub(super) fn record_timeout() {
+pub(in crate::store) fn record_timeout() {
     TRACE.set(Trace { has_timed_out: true, ..TRACE.get() });
 }
 
@@ -72,6 +72,6 @@ pub(crate) fn with_priority<T>(priority: Priority, call: impl FnOnce() -> T) -> 
     call()
 }
 
-pub(super) fn priority() -> Priority {
+pub(in crate::store) fn priority() -> Priority {
     PRIORITY.get()
 }

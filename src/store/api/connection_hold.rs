@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-/// A guard from [`Store::hold_connection`](super::Store::hold_connection). The store keeps a
+/// A guard from [`Store::hold_connection`](crate::store::Store::hold_connection). The store keeps a
 /// connection open until the guard and all of its clones have been dropped.
 #[derive(Clone, Debug)]
 #[must_use = "the store may close the connection as soon as the hold is dropped"]

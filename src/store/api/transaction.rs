@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::{Claim, Claimed, Held, RecordKey, Release, Response, Settled, Store};
 use crate::error::{Error, ErrorKind};
+use crate::store::{Claim, Claimed, Held, RecordKey, Release, Response, Settled, Store};
 
 /// A transaction on the database that holds a store's records. The application starts the
 /// transaction on a connection of its own.
@@ -98,4 +98,4 @@ macro_rules! impl_settle_methods {
     };
 }
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
-pub(super) use impl_settle_methods;
+pub(in crate::store) use impl_settle_methods;

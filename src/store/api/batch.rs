@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Held, Record, RecordKey, Response, Store};
 use crate::error::{Error, ErrorKind};
+use crate::store::{Held, Record, RecordKey, Response, Store};
 
 /// The arguments of [`Store::complete`] for one of many keys.
 #[derive(Clone, Copy, Debug)]
@@ -149,4 +149,4 @@ macro_rules! impl_batch_methods {
     };
 }
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite"))]
-pub(super) use impl_batch_methods;
+pub(in crate::store) use impl_batch_methods;

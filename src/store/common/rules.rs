@@ -3,10 +3,10 @@
 //! Redis is the only store that does not call them: `redis/lua/claim.lua` decides on the server,
 //! and checks the cases in the same order as [`decide_claim`].
 
-use super::{Claim, Held, Record, RecordState, Settled, Token};
+use crate::store::{Claim, Held, Record, RecordState, Settled, Token};
 
 /// The fields of a record that decide a claim.
-pub(super) struct RecordSummary<'a> {
+pub(in crate::store) struct RecordSummary<'a> {
     pub state: RecordState,
     pub held: Held,
     pub fingerprint: Option<&'a [u8]>,
@@ -17,7 +17,7 @@ pub(super) struct RecordSummary<'a> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ClaimDecision {
+pub(in crate::store) enum ClaimDecision {
     /// This claim already leads, and is a retry after a lost reply.
     AlreadyLeads,
     Completed,
@@ -32,7 +32,10 @@ pub(super) enum ClaimDecision {
 }
 
 /// Decides the outcome of a claim for a key that has a record.
-pub(super) fn decide_claim(claim: &Claim<'_>, found: &RecordSummary<'_>) -> ClaimDecision {
+pub(in crate::store) fn decide_claim(
+    claim: &Claim<'_>,
+    found: &RecordSummary<'_>,
+) -> ClaimDecision {
     let RecordSummary { state, held, is_expired, .. } = *found;
     if state == RecordState::InProgress && held.token == claim.token {
         return ClaimDecision::AlreadyLeads;
@@ -63,7 +66,7 @@ pub(super) fn decide_claim(claim: &Claim<'_>, found: &RecordSummary<'_>) -> Clai
 /// Decides whether `lead` may move its record to the `goal` state. Returns `None` if the record is
 /// in progress and still belongs to the lead, in which case the caller should apply the change.
 /// Returns `Done` if an earlier call has already reached the goal, and `Stale` otherwise.
-pub(super) fn decide_settle(
+pub(in crate::store) fn decide_settle(
     lead: Held,
     goal: RecordState,
     found: Option<(Held, RecordState)>,

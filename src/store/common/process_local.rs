@@ -11,7 +11,7 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::fork;
 
 /// A value that may be used or dropped only in the process that created it.
-pub(super) struct ProcessLocal<T> {
+pub(in crate::store) struct ProcessLocal<T> {
     /// `None` only during `drop`.
     value: Option<T>,
     /// The fork generation of the process that created the value. It differs in a forked child.

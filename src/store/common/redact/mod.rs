@@ -6,7 +6,7 @@
 //! password was parsed as one keeps its messages, even if that password has unescaped characters.
 
 #[cfg(all(test, feature = "servers"))]
-pub(super) mod tests;
+pub(in crate::store) mod tests;
 
 use std::iter;
 
@@ -33,10 +33,10 @@ const STRAY_SEPARATOR: &str = "has a misplaced separator; write \
     SCHEME://USER:PASSWORD@HOST/DATABASE?NAME=VALUE&NAME=VALUE, with %-escapes only in the values";
 
 /// A store's rule for splitting the text after `://` into the login and the rest.
-pub(super) type SplitLogin = fn(&str) -> (&str, &str);
+pub(in crate::store) type SplitLogin = fn(&str) -> (&str, &str);
 
 /// The parts of a URL that may be a password, although the store reads them as something else.
-pub(super) struct MisplacedPasswords(Vec<Misplaced>);
+pub(in crate::store) struct MisplacedPasswords(Vec<Misplaced>);
 
 struct Misplaced {
     /// The part of the URL, in lower case.
@@ -114,7 +114,7 @@ impl MisplacedPasswords {
 }
 
 /// The [`SplitLogin`] of a store that has no logins.
-pub(super) fn without_login(rest: &str) -> (&str, &str) {
+pub(in crate::store) fn without_login(rest: &str) -> (&str, &str) {
     ("", rest)
 }
 

@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use super::RecordId;
 use crate::error::Error;
+use crate::store::RecordId;
 
 /// A listener for a store's notifications.
 ///
@@ -31,7 +31,7 @@ use crate::error::Error;
 /// ```
 pub trait News: Send {
     /// Waits until `until` at the latest, and calls `notify` for the records that were settled. A
-    /// store may omit a record unless a claim has set [`watch`](super::Claim::watch) for it.
+    /// store may omit a record unless a claim has set [`watch`](crate::store::Claim::watch) for it.
     ///
     /// # Errors
     /// After an error, notifications may have been lost. Recheck all watched records and listen

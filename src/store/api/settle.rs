@@ -38,15 +38,15 @@ pub enum Release {
         keep: Duration,
     },
     /// The work may have taken effect. Other callers see an expired lease. The record's token
-    /// becomes [`Token::NOBODY`](super::Token::NOBODY), so the former leader can no longer change
-    /// the record.
+    /// becomes [`Token::NOBODY`](crate::store::Token::NOBODY), so the former leader can no longer
+    /// change the record.
     Abandon,
 }
 
 impl Release {
     /// Returns the `Release` that undoes a claim whose reply was lost. `attempt` is the attempt
     /// number of that claim. A store that cannot decrement attempt numbers can use this release to
-    /// implement [`Store::withdraw`](super::Store::withdraw).
+    /// implement [`Store::withdraw`](crate::store::Store::withdraw).
     pub const fn of_withdrawn(attempt: u32) -> Self {
         if attempt > 1 {
             Self::Abandon

@@ -259,7 +259,8 @@ pub struct Record {
     pub checkpoint: Option<Box<[u8]>>,
 }
 
-/// A record that awaits an operator's decision. See [`Store::undecided`](super::Store::undecided).
+/// A record that awaits an operator's decision. See
+/// [`Store::undecided`](crate::store::Store::undecided).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Undecided {

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use super::{Layer, Socket};
 use crate::error::{Error, ErrorKind};
 #[cfg(feature = "tls")]
-use crate::store::tls;
+use crate::store::net::tls;
 
 #[cfg(feature = "tls")]
 type Config = std::sync::Arc<rustls::ClientConfig>;

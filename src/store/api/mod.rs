@@ -1,0 +1,12 @@
+//! The [`Store`](super::Store) trait, and the arguments and results of its methods.
+
+pub(crate) mod batch;
+pub(crate) mod call_context;
+pub(super) mod capabilities;
+pub(super) mod claim;
+pub(super) mod connection_hold;
+pub(super) mod listener;
+pub(super) mod record;
+pub(super) mod settle;
+pub(super) mod store;
+pub(super) mod transaction;
