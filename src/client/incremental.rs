@@ -130,7 +130,11 @@ impl IncrementalBody {
                 None => exchange.decline(),
                 Some(end) => {
                     let body_error = end.as_ref().err().map(BodyError::of);
-                    exchange.end(SharedOutcome::Response { head, body, body_error });
+                    exchange.complete_or_pass_on(SharedOutcome::Response {
+                        head,
+                        body,
+                        body_error,
+                    });
                 }
             });
             state = self.state.lock();

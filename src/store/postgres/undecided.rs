@@ -13,7 +13,7 @@ const PAGES_PER_STEP: i64 = 8192;
 
 /// Selects the number of pages, and whether the server supports TID range scans. Before version 14,
 /// each range would read the whole table. Returns no row if the table is empty.
-pub(super) const SIZE: &str = "
+pub(super) const PAGE_COUNT: &str = "
     SELECT pg_relation_size(tableoid) / current_setting('block_size')::bigint + 1,
         current_setting('server_version_num')::integer >= 140000
     FROM {schema}.onceflight_records LIMIT 1";
@@ -24,7 +24,9 @@ impl PostgresStore {
         max: usize,
         deadline: Instant,
     ) -> Result<Vec<Undecided>, Error> {
-        let size = self.pool.with(deadline, |connection| connection.query(&self.size, deadline))?;
+        let size = self
+            .pool
+            .with(deadline, |connection| connection.query(&self.page_count_query, deadline))?;
         let Some(size) = size.first() else { return Ok(Vec::new()) };
         let pages: i64 = size.get(0);
         let has_range_scans: bool = size.get(1);
@@ -38,7 +40,7 @@ impl PostgresStore {
                 ("to", to.as_bytes().into()),
                 ("max", max.into()),
             ];
-            let rows = self.until(deadline).rows(PostgresStatement::Undecided, &params)?;
+            let rows = self.runner_until(deadline).rows(PostgresStatement::Undecided, &params)?;
             let found = rows.iter().map(undecided).collect::<Result<_, _>>()?;
             Ok((found, Some(page + step).filter(|next| *next < pages)))
         })

@@ -20,33 +20,33 @@ use crate::store::{
     Claim, Claimed, Held, Record, RecordId, RecordKey, RecordState, Release, Response, Settled,
 };
 
-/// Implements the `Store` methods that delegate directly to this module. The store's `until` method
-/// must return a [`SqlRun`].
+/// Implements the `Store` methods that delegate directly to this module. The store's `runner_until`
+/// method must return a [`SqlRun`].
 #[rustfmt::skip]
 macro_rules! delegate_to_ops {
     () => {
         fn renew(&self, key: &RecordKey, held: Held, lease: Option<Duration>, deadline: Instant) -> Result<Settled, Error> {
-            ops::renew(self.until(deadline), key, held, lease)
+            ops::renew(self.runner_until(deadline), key, held, lease)
         }
 
         fn checkpoint(&self, key: &RecordKey, held: Held, data: &[u8], deadline: Instant) -> Result<Settled, Error> {
-            ops::checkpoint(self.until(deadline), key, held, data)
+            ops::checkpoint(self.runner_until(deadline), key, held, data)
         }
 
         fn complete(&self, key: &RecordKey, held: Held, response: &Response, ttl: Duration, deadline: Instant) -> Result<Settled, Error> {
-            ops::complete(self.until(deadline), key, held, response, ttl)
+            ops::complete(self.runner_until(deadline), key, held, response, ttl)
         }
 
         fn release(&self, key: &RecordKey, held: Held, release: Release, deadline: Instant) -> Result<Settled, Error> {
-            ops::release(self.until(deadline), key, held, release)
+            ops::release(self.runner_until(deadline), key, held, release)
         }
 
         fn read(&self, key: &RecordKey, deadline: Instant) -> Result<Option<Record>, Error> {
-            ops::read(&mut self.until(deadline), key)
+            ops::read(&mut self.runner_until(deadline), key)
         }
 
         fn list(&self, scope: &[u8], after: Option<RecordId>, max: usize, deadline: Instant) -> Result<Vec<Record>, Error> {
-            ops::list(&mut self.until(deadline), scope, after, max)
+            ops::list(&mut self.runner_until(deadline), scope, after, max)
         }
     };
 }

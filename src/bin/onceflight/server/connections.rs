@@ -146,9 +146,9 @@ impl Connections {
         let mut state = self.state.lock();
         let latest = state.next;
         state.open.values().for_each(|client| client.dismiss());
-        let stays =
+        let has_earlier_clients =
             |state: &mut State| state.open.range(..=latest).any(|(_, client)| !client.is_tunnel());
-        self.changed.wait_while_for(&mut state, stays, max);
+        self.changed.wait_while_for(&mut state, has_earlier_clients, max);
     }
 
     /// Waits up to `max` for all connections to close, and returns the number that remain.
@@ -175,16 +175,18 @@ impl State {
                  limit with ulimit -n, or LimitNOFILE in systemd"
             );
         }
-        let matching = |busy: bool, has_requested: bool| {
+        let matching = |is_busy: bool, has_requested: bool| {
             let clients = self.open.values().filter(|it| !it.is_dismissed() && !it.is_tunnel());
             let is_new =
                 |it: &Client| !it.has_requested() && !it.is_idle_for(FIRST_REQUEST_TIMEOUT);
             clients.filter(move |it| {
-                it.is_busy() == busy && it.has_requested() == has_requested && !is_new(it)
+                it.is_busy() == is_busy && it.has_requested() == has_requested && !is_new(it)
             })
         };
-        let first = matching(false, false).chain(matching(false, true)).chain(matching(true, true));
-        first.take(1 + max / 64).for_each(|client| client.dismiss());
+        let unused = matching(false, false);
+        let idle = matching(false, true);
+        let busy = matching(true, true);
+        unused.chain(idle).chain(busy).take(1 + max / 64).for_each(|client| client.dismiss());
     }
 }
 

@@ -24,14 +24,19 @@ use advice::Advice;
 /// The maximum number of distinct routes. Further routes share one entry.
 const MAX_ROUTES: usize = 200;
 
-/// The events that are counted for each route. `join` counts requests that would have waited for an
-/// identical request, and `replay` counts requests that would have received a cached response.
-/// `part` counts GETs that could not have joined an earlier GET, because a write to this route
-/// happened in between.
+/// The metric's label for each [`Saving`], in the order of the variants.
 pub const EVENT_LABELS: [&str; 3] = ["join", "replay", "part"];
-const JOIN: usize = 0;
-const REPLAY: usize = 1;
-const PART: usize = 2;
+
+/// How deduplication would have saved a backend request, or why it would not have.
+#[derive(Clone, Copy)]
+enum Saving {
+    /// The request would have waited for an identical request.
+    Join,
+    /// The request would have received a cached response.
+    Replay,
+    /// A GET could not have joined an earlier GET, because a write to this route came in between.
+    SeparatedByWrite,
+}
 
 /// The counts of each route, in the order of [`EVENT_LABELS`].
 pub type Counts = BTreeMap<String, [u64; EVENT_LABELS.len()]>;
@@ -73,7 +78,7 @@ struct ForwardedRequest<'o> {
 enum Position<'o> {
     First(Lead<'o, Fingerprint, ()>),
     /// The request would have waited, or received a cached response.
-    Later(usize),
+    Later(Saving),
 }
 
 impl Observation {
@@ -125,7 +130,9 @@ impl Observation {
     /// Returns a file for `--config` with settings that would save more backend requests.
     pub fn settings(&self) -> String {
         let observed = self.counts.lock().clone();
-        let blocking_writes = observed.into_iter().map(|(route, counts)| (route, counts[PART]));
+        let blocking_writes = observed
+            .into_iter()
+            .map(|(route, counts)| (route, counts[Saving::SeparatedByWrite as usize]));
         let blocking_writes =
             blocking_writes.filter(|(route, count)| *count > 0 && route.contains(' '));
         self.advice.settings(&blocking_writes.collect::<Vec<_>>())
@@ -153,10 +160,11 @@ impl Observation {
         Some(ForwardedRequest { observation: self, request, keyed, position, without_writes })
     }
 
-    fn count(&self, route: String, would: usize) {
+    fn count(&self, route: String, saving: Saving) {
         let mut observed = self.counts.lock();
         let has_capacity = observed.len() < MAX_ROUTES || observed.contains_key(&route);
-        observed.entry(if has_capacity { route } else { "others".into() }).or_default()[would] += 1;
+        let route = if has_capacity { route } else { "others".into() };
+        observed.entry(route).or_default()[saving as usize] += 1;
     }
 }
 
@@ -164,8 +172,8 @@ impl<'o> Position<'o> {
     fn register(table: &'o DedupTable<Fingerprint, ()>, name: Fingerprint) -> Option<Self> {
         Some(match table.try_begin(&name).ok()? {
             TryBegin::Lead(lead) => Self::First(lead),
-            TryBegin::Follower(_) => Self::Later(JOIN),
-            TryBegin::Replayed(()) => Self::Later(REPLAY),
+            TryBegin::Follower(_) => Self::Later(Saving::Join),
+            TryBegin::Replayed(()) => Self::Later(Saving::Replay),
         })
     }
 }
@@ -194,7 +202,7 @@ impl ForwardedRequest<'_> {
             (Some(Position::First(lead)), _) => drop(lead.cancel()),
             (Some(Position::Later(_)), Position::First(_)) if fresh.is_some() => {
                 let route = observation.last_write_route.lock().clone();
-                observation.count(route, PART);
+                observation.count(route, Saving::SeparatedByWrite);
             }
             _ => {}
         }
@@ -207,9 +215,9 @@ impl ForwardedRequest<'_> {
                 }
                 _ => lead.cancel().is_ok(),
             },
-            Position::Later(would) => {
+            Position::Later(saving) => {
                 if is_keyed || fresh.is_some() {
-                    observation.count(route(&request), would);
+                    observation.count(route(&request), saving);
                 }
                 true
             }
@@ -219,8 +227,8 @@ impl ForwardedRequest<'_> {
 
 /// Returns the method and the path. Segments with a digit are probably IDs, and become `*`.
 fn route(request: &Parts) -> String {
-    let names = |part: &str| part.bytes().any(|byte| byte.is_ascii_digit());
+    let has_digit = |part: &str| part.bytes().any(|byte| byte.is_ascii_digit());
     let parts = request.uri.path().split('/');
-    let parts: Vec<_> = parts.map(|part| if names(part) { "*" } else { part }).collect();
+    let parts: Vec<_> = parts.map(|part| if has_digit(part) { "*" } else { part }).collect();
     format!("{} {}", request.method, parts.join("/"))
 }
