@@ -10,6 +10,7 @@ use onceflight::{Error, ErrorKind, IdempotencyTable, Response};
 use test_support::polling::pass;
 
 use crate::busy_writer::BusyWriter;
+use crate::flaky::{Flaky, Operation};
 use crate::harness::*;
 use crate::sqlite_file::{connect, path};
 
@@ -117,6 +118,21 @@ fn caller_without_a_stale_response_outlasts_a_burst() {
         assert!(matches!(table.begin("page")?, Begin::Lead(_)));
         Ok(())
     });
+}
+
+#[test]
+fn caller_without_a_stale_response_or_time_claims_once() {
+    let world = World::new(&SQLITE);
+    let store = Flaky::wrap(world.another().0);
+    let builder = IdempotencyTable::builder().ttl(LONG).stale_for(LONG);
+    let table = builder.store_timeout(STORE_TIMEOUT).over(store.clone()).unwrap();
+    let _writer = BusyWriter::start(path(&world), LONG);
+    let claims = eventually("a contended claim", || {
+        let before = store.begun(Operation::Claim);
+        let error = table.request(&unique()).timeout(STORE_TIMEOUT / 10).begin().err()?;
+        error.is_contended().then(|| store.begun(Operation::Claim) - before)
+    });
+    assert_eq!(1, claims);
 }
 
 #[test]
