@@ -29,7 +29,7 @@ def test_a_store_names_its_feature(store):
     ],
 )
 def test_a_function_for_stores_names_the_remedy(call):
-    with Table() as table, pytest.raises(Unsupported, match="FEATURES=sqlite"):
+    with Table() as table, pytest.raises(Unsupported, match="add sqlite to the FEATURES"):
         call(table)
 
 
@@ -37,7 +37,7 @@ def test_a_function_for_stores_names_the_remedy(call):
 def test_a_server_middleware_names_the_remedy(module):
     _, errors = run(f"import onceflight.{module}")
     assert errors.splitlines()[-1].startswith("onceflight.errors.Unsupported")
-    assert "FEATURES=http" in errors.splitlines()[-1]
+    assert "add http to the FEATURES" in errors.splitlines()[-1]
 
 
 def test_the_http_clients_need_no_server_functions():
