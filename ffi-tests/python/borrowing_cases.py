@@ -93,13 +93,13 @@ class TestLimits:
         return list(iter(lambda: lender.try_take(pool), None))
 
     @pytest.mark.parametrize(
-        "idle, size, overflow, count", [(0, 5, 10, 0), (5, 5, 10, 5), (5, 5, 0, 2), (1, 1, 0, 0), (3, 3, -1, 3)]
+        "idle, size, overflow, count", [(0, 5, 10, 0), (5, 5, 10, 5), (5, 5, 0, 3), (1, 1, 0, 0), (3, 3, -1, 3)]
     )
-    def test_only_idle_connections_and_at_most_half_of_the_pool_are_taken(self, idle, size, overflow, count):
+    def test_only_idle_connections_and_a_share_of_the_pool_are_taken(self, idle, size, overflow, count):
         pool = self.pool(idle, pool_size=size, max_overflow=overflow)
         assert len(self.take_all(borrowing.Borrowing(), pool)) == count
 
-    @pytest.mark.parametrize("has_connection, count", [(False, 1), (True, 2)])
+    @pytest.mark.parametrize("has_connection, count", [(False, 1), (True, 3)])
     def test_a_connection_is_left_for_each_view_without_one(self, has_connection, count):
         pool, lender = self.pool(4, pool_size=4, max_overflow=0), borrowing.Borrowing()
         views = [View(has_connection) for _ in range(3)]
@@ -252,6 +252,13 @@ class TestPayments:
             before = [connection.exec_driver_sql(count).scalar() for connection in connections]
             database.admin.exec_driver_sql("INSERT INTO receipts VALUES (2)")
             assert [connection.exec_driver_sql(count).scalar() for connection in connections] == before
+
+    def test_a_reset_listener_leaves_no_transaction_open(self):
+        with busy_worker(POSTGRES) as (database, shop, _):
+            event.listen(shop.engine, "reset", lambda driver, *_: driver.cursor().execute("SELECT 1"))
+            assert Thread(shop.pay, 0, "first").result() == 200
+            states = "SELECT DISTINCT state FROM pg_stat_activity WHERE datname = current_database()"
+            assert "idle in transaction" not in list(database.admin.scalars(text(states)))
 
     def test_a_checkout_listener_may_begin_a_transaction_on_mysql(self):
         with Database(MYSQL) as database, FlaskShop(database.url, LOCK) as shop:

@@ -5,27 +5,29 @@
 - It gives a request a second connection only from a pool without overflow, whose owner has chosen its limit. Any other
   pool would grow to two connections per thread, which a server that is sized by the number of threads rejects.
 - It leaves a connection for each running view that has none, because that view may charge before it saves the receipt.
-- It takes at most half of the pool, so that locked records don't stall the application's other pages.
+- It takes at most ``MAX_SHARE`` of the pool, so that locked records don't stall the application's other pages.
 
-SQLAlchemy has no public checkout without a wait, so this module uses three private members of `QueuePool`. A pool that
+SQLAlchemy has no public checkout without a wait, so this module uses private members of `QueuePool`. A pool that
 lacks them lends nothing.
 """
 
 from __future__ import annotations
 
 import math
+from contextlib import contextmanager
 from copy import copy
 from threading import Condition
-from typing import Any, Optional, Protocol
+from typing import Any, Iterator, Optional, Protocol
 from weakref import WeakSet
 
 from sqlalchemy import Connection, Engine
-from sqlalchemy.pool import AsyncAdaptedQueuePool, ConnectionPoolEntry, QueuePool
+from sqlalchemy.pool import AsyncAdaptedQueuePool, ConnectionPoolEntry, QueuePool, reset_none
 from sqlalchemy.util.queue import Empty
 
 from .turns import STALL_TIMEOUT
 
-PRIVATE_MEMBERS = ("_pool", "_max_overflow", "_do_get")
+MAX_SHARE = 0.75
+PRIVATE_MEMBERS = ("_pool", "_max_overflow", "_do_get", "_reset_on_return")
 
 
 class View(Protocol):
@@ -47,7 +49,7 @@ class Borrowing:
     def try_take(self, pool: Any) -> Optional[ConnectionPoolEntry]:
         """Removes an idle connection from a pool that `lends`. Pass it to `connect`, and then call ``note_return``."""
         with self._changed:
-            if self._borrowed + 1 > _capacity(pool) / 2 or self._spare(pool) < 1:
+            if self._borrowed + 1 > _capacity(pool) * MAX_SHARE or self._spare(pool) < 1:
                 return None
             try:
                 entry: ConnectionPoolEntry = pool._pool.get(block=False)
@@ -92,9 +94,14 @@ def _capacity(pool: QueuePool) -> float:
     return math.inf if pool._max_overflow < 0 else pool.size() + pool._max_overflow
 
 
-def connect(engine: Engine, entry: ConnectionPoolEntry) -> Connection:
-    """Checks out an entry as its pool would, with the application's listeners. Closing returns it to that pool."""
+@contextmanager
+def connect(engine: Engine, entry: ConnectionPoolEntry) -> Iterator[Connection]:
+    """Checks out an entry as its pool would, with the application's listeners. The block must commit or raise."""
     source: Any = copy(engine.pool)
     source._do_get = lambda: entry
     # Instrumentation may have replaced the instance's method with one that is bound to the original pool.
-    return Connection(engine, type(source).connect(source))
+    with Connection(engine, type(source).connect(source)) as connection:
+        yield connection
+        # After a commit, the pool's rollback only costs MySQL a round trip, unless a listener sends further statements.
+        if not source.dispatch.reset:
+            source._reset_on_return = reset_none
