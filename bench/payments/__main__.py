@@ -10,13 +10,14 @@ import statistics
 import subprocess
 import sys
 import time
+import timeit
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 from uuid import uuid4
 
-from sqlalchemy import create_engine, make_url, text
+from sqlalchemy import URL, NullPool, create_engine, make_url, text
 
 from bench.payments.relay import Relay
 from bench.payments.shops import SCHEMA, Settings
@@ -26,11 +27,17 @@ ROOT = Path(__file__).resolve().parents[2]
 FRAMEWORKS = ("flask", "fastapi", "django")
 DRIVERS = {"postgres": "postgresql+psycopg", "mysql": "mysql+mysqldb"}
 CLIENTS = 16
-TURN_SECONDS = 3.0
+TURN_SECONDS = 5.0
+ARRIVAL_SECONDS = 0.4
+"""The clients start within this time. In lockstep, they would all wait for the bank while the worker is idle."""
+PROBES = 50
 REQUEST_TIMEOUT = 120.0
 # These are SQLAlchemy's defaults.
 DEFAULT_POOL_SIZE = 5
 DEFAULT_MAX_OVERFLOW = 10
+
+WORKER_CORE, *LOAD_CORES = sorted(os.sched_getaffinity(0))
+"""The worker has a core of its own, so that the clients and the relay don't take its CPU time."""
 
 orders = itertools.count(1)
 
@@ -45,6 +52,7 @@ def main() -> None:
     parser.add_argument("--load-user", action="store_true", help="query the database before the view")
     parser.add_argument("--rounds", type=int, default=5)
     options = parser.parse_args()
+    os.sched_setaffinity(0, LOAD_CORES)
     print(f"{'':20}{'without':>8}{'with':>8}{'ratio':>8}  range")
     for framework, database in itertools.product(options.frameworks, options.databases):
         with Servers() as servers:
@@ -71,7 +79,19 @@ def create_database(kind: str, round_trip: float) -> str:
             connection.execute(text(statement))
         engine.dispose()
     assert server.port is not None, "the private servers have no default ports"
-    return str(shop.set(port=Relay(server.port, round_trip).port))
+    relay = Relay(server.port, round_trip)
+    distant = shop.set(port=relay.port)
+    # The relay's own overhead is part of the round trip.
+    overhead = time_of_query(distant) - time_of_query(shop) - round_trip
+    relay.delay = max(0, round_trip - overhead)
+    return str(distant)
+
+
+def time_of_query(url: URL) -> float:
+    """Returns the median time of a trivial query, in seconds."""
+    with create_engine(url, poolclass=NullPool).connect() as connection:
+        with closing(connection.connection.cursor()) as cursor:
+            return statistics.median(timeit.repeat(lambda: cursor.execute("SELECT 1"), number=1, repeat=PROBES))
 
 
 def start(servers: Servers, framework: str, settings: Settings) -> int:
@@ -83,15 +103,18 @@ def start(servers: Servers, framework: str, settings: Settings) -> int:
         command = f"gunicorn --bind 127.0.0.1:{port} --threads {CLIENTS} bench.payments.shops:{framework}()"
     environment = {"PYTHONPATH": str(ROOT / "python"), **os.environ, "SHOP": json.dumps(settings._asdict())}
     arguments = [sys.executable, "-m", *command.split(), "--log-level", "warning"]
-    servers.add(subprocess.Popen(arguments, cwd=ROOT, env=environment), port)
+    process = subprocess.Popen(arguments, cwd=ROOT, env=environment)
+    os.sched_setaffinity(process.pid, {WORKER_CORE})
+    servers.add(process, port)
     return port
 
 
 def measure(port: int) -> float:
     """Returns the payments a second. Each client pays new orders, one after another, for one turn."""
-    began = time.monotonic()
 
-    def pay_orders(_: int) -> float:
+    def pay_orders(client: int) -> float:
+        time.sleep(ARRIVAL_SECONDS * client / CLIENTS)
+        began = time.monotonic()
         count = 0
         with closing(HTTPConnection("127.0.0.1", port, timeout=REQUEST_TIMEOUT)) as connection:
             while time.monotonic() < began + TURN_SECONDS:

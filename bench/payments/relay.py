@@ -1,10 +1,13 @@
-"""A TCP relay on loopback that makes a database seem distant."""
+"""A TCP relay on loopback that makes a database seem distant.
+
+It uses blocking threads, because an event loop takes several times the CPU time, and so lengthens the delay under load.
+"""
 
 from __future__ import annotations
 
-import asyncio
+import socket
+import time
 from contextlib import suppress
-from selectors import SelectSelector
 from threading import Thread
 
 BUFFER_LEN = 1 << 16
@@ -15,20 +18,24 @@ class Relay:
 
     def __init__(self, server_port: int, delay: float) -> None:
         self._server_port = server_port
-        self._delay = delay
-        # The default selector would round each delay up to a millisecond.
-        self._loop = loop = asyncio.SelectorEventLoop(SelectSelector())
-        server = loop.run_until_complete(asyncio.start_server(self._serve, "127.0.0.1", 0))
-        self.port: int = server.sockets[0].getsockname()[1]
-        Thread(target=loop.run_forever, daemon=True).start()
+        self.delay = delay
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.port: int = self._listener.getsockname()[1]
+        Thread(target=self._accept, daemon=True).start()
 
-    async def _serve(self, from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
-        from_server, to_server = await asyncio.open_connection("127.0.0.1", self._server_port)
-        await asyncio.gather(self._copy(from_client, to_server, 0), self._copy(from_server, to_client, self._delay))
+    def _accept(self) -> None:
+        while True:
+            client, _ = self._listener.accept()
+            server = socket.create_connection(("127.0.0.1", self._server_port))
+            for each in client, server:
+                each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            Thread(target=self._copy, args=(client, server, False), daemon=True).start()
+            Thread(target=self._copy, args=(server, client, True), daemon=True).start()
 
-    async def _copy(self, source: asyncio.StreamReader, target: asyncio.StreamWriter, delay: float) -> None:
-        """Delays each chunk from its own arrival, so that a reply of several chunks takes only one round trip."""
-        with suppress(OSError):
-            while data := await source.read(BUFFER_LEN):
-                self._loop.call_later(delay, target.write, data)
-        self._loop.call_later(delay, target.close)
+    def _copy(self, source: socket.socket, target: socket.socket, is_reply: bool) -> None:
+        with suppress(OSError), source:
+            while data := source.recv(BUFFER_LEN):
+                if is_reply:
+                    time.sleep(self.delay)
+                target.sendall(data)
+            target.shutdown(socket.SHUT_WR)

@@ -7,6 +7,7 @@ import json
 import os
 import time
 from collections.abc import Callable, Iterator
+from functools import cache, partial
 from typing import Annotated, Any, NamedTuple
 
 from sqlalchemy import create_engine, make_url, text
@@ -30,6 +31,7 @@ class Settings(NamedTuple):
     """Whether the request queries its user before the view, and so holds a connection while it claims its key."""
 
 
+@cache
 def _settings() -> Settings:
     return Settings(**json.loads(os.environ["SHOP"]))
 
@@ -38,9 +40,15 @@ def _protection(once: Callable[..., Any]) -> Callable[[Callable[..., Any]], Call
     return once(lock="order {order}", repeatable=True) if _settings().has_once else lambda view: view
 
 
-def _pay(session: Session, order: int) -> str:
+def _charge(provider_key: Callable[[], str]) -> None:
+    if _settings().has_once:
+        provider_key()
+    time.sleep(BANK_SECONDS)
+
+
+def _pay(session: Session, order: int, provider_key: Callable[[], str]) -> str:
     if session.scalar(text(FIND_RECEIPT), {"order": order}) is None:
-        time.sleep(BANK_SECONDS)
+        _charge(provider_key)
         session.execute(text(SAVE_RECEIPT), {"order": order})
         session.commit()
     return "paid"
@@ -50,7 +58,7 @@ def flask() -> Any:
     from flask import Flask
     from flask_sqlalchemy import SQLAlchemy
 
-    from onceflight.flask import Idempotency, once
+    from onceflight.flask import Idempotency, once, provider_key
 
     settings = _settings()
     app = Flask(__name__)
@@ -67,15 +75,15 @@ def flask() -> Any:
     @app.post("/<int:order>")
     @_protection(once)
     def pay(order: int) -> str:
-        return _pay(db.session(), order)
+        return _pay(db.session(), order, provider_key)
 
     return app
 
 
 def fastapi() -> Any:
-    from fastapi import Depends, FastAPI
+    from fastapi import Depends, FastAPI, Request
 
-    from onceflight.fastapi import IdempotencyMiddleware, once
+    from onceflight.fastapi import IdempotencyMiddleware, once, provider_key
 
     settings = _settings()
     app = FastAPI()
@@ -91,8 +99,8 @@ def fastapi() -> Any:
 
     @app.post("/{order}")
     @_protection(once)
-    def pay(order: int, session: Annotated[Session, Depends(open_session)]) -> str:
-        return _pay(session, order)
+    def pay(order: int, request: Request, session: Annotated[Session, Depends(open_session)]) -> str:
+        return _pay(session, order, partial(provider_key, request))
 
     return app
 
@@ -126,16 +134,16 @@ def django() -> Any:
     application = get_wsgi_application()
     if settings.has_once:
         call_command("migrate", verbosity=0)
-    from onceflight.django import once
+    from onceflight.django import once, provider_key
 
     @_protection(once)
-    def pay(request: object, order: int) -> Any:
+    def pay(request: Any, order: int) -> Any:
         with transaction.atomic(savepoint=False), connection.cursor() as cursor:
             if settings.loads_user:
                 cursor.execute(FIND_USER)
             cursor.execute(FIND_RECEIPT.replace(":order", "%s"), [order])
             if cursor.fetchone() is None:
-                time.sleep(BANK_SECONDS)
+                _charge(partial(provider_key, request))
                 cursor.execute(SAVE_RECEIPT.replace(":order", "%s"), [order])
         return HttpResponse("paid")
 
