@@ -203,6 +203,15 @@ class TestPayments:
                 shop.bank_responds.set()
                 assert payment.result() == 200
 
+    def test_a_finished_view_reserves_no_connection(self):
+        # The mock keeps each view alive, as a reference cycle does until the next garbage collection.
+        reserve = borrowing.Borrowing.reserve
+        with (
+            mock.patch.object(borrowing.Borrowing, "reserve", autospec=True, side_effect=reserve),
+            busy_worker(POSTGRES, LOCK, pool_size=2, max_overflow=0) as (_, shop, _),
+        ):
+            assert [Thread(shop.pay, order).result() for order in (1, 2, 3)] == [200] * 3
+
     def test_dead_idle_connections_fail_no_payment(self):
         with busy_worker(POSTGRES) as (database, shop, free):
             for process in on_each_idle_connection(shop, "SELECT pg_backend_pid()"):
