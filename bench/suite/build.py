@@ -34,7 +34,7 @@ def run(workspace: Workspace, names: list[str], lib_dir: Path | None) -> None:
     names = names or list(PARTS)
     rust_parts = [PARTS[name] for name in names if PARTS[name].rust]
     product_parts = {name for name in names if not PARTS[name].rust and name != "footprint"}
-    # The stores take most of the library's build time. Python cannot load a library with only the core.
+    # The stores take most of the library's build time.
     omits_stores = product_parts == {"followers"} and lib_dir is None
     required = {program: package for name in names for program, package in TOOLS.get(name, {}).items()}
     missing = [package for program, package in required.items() if not shutil.which(program)]

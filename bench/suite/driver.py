@@ -6,6 +6,7 @@ import signal
 import sys
 from pathlib import Path
 
+from bench.payments import load
 from bench.suite import followers, footprint, job, languages, parts, proxy
 from bench.suite.rounds import Recorder
 from bench.suite.workspace import Workspace
@@ -20,6 +21,7 @@ PARTS = {
     "redis": languages.python_with_redis,
     "job": job.measure,
     "proxy": proxy.measure,
+    "payments": load.measure,
 }
 
 if __name__ == "__main__":

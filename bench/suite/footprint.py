@@ -14,6 +14,7 @@ from bench.suite.workspace import LANG, ROOT, Workspace
 
 LIBRARIES = ["onceflight", "moka", "quick_cache"]
 FURTHER_TYPES = 2  # The program's feature `further-types` adds this many.
+ONE_UNIT = "--config=profile.release.package.footprint.codegen-units=1"
 # The program is not part of bench/Cargo.toml, because it needs Cargo's default profile and the default features.
 MANIFEST = """
 [package]
@@ -66,7 +67,7 @@ def measure(recorder: Recorder) -> None:
         for step, cost in costs(recorder.workspace, library).items():
             added = cost.minus(baseline[step])
             recorder.record_count(f"build-{step}-time", library, 0, "s", added.seconds)
-            if step != "clean":
+            if step in ("first", "further"):
                 recorder.record_count(f"build-{step}-size", library, 0, "kB", added.size / 1000)
 
 
@@ -75,16 +76,22 @@ def costs(workspace: Workspace, library: str) -> dict[str, Cost]:
     with tempfile.TemporaryDirectory(dir=workspace.directory) as target:
         clean = build(workspace, target, library)
         (workspace.built / "footprint/src/main.rs").touch()
-        first = build(workspace, target, library)
-        further = build(workspace, target, f"{library},further-types").minus(first)
-    per_type = Cost(further.size / FURTHER_TYPES, further.seconds / FURTHER_TYPES)
-    return {"clean": clean, "first": first, "further": per_type}
+        first, further = type_costs(workspace, target, library)
+        _, in_one_unit = type_costs(workspace, target, library, ONE_UNIT)
+    return {"clean": clean, "first": first, "further": further, "further-one-unit": in_one_unit}
 
 
-def build(workspace: Workspace, target: str, features: str) -> Cost:
+def type_costs(workspace: Workspace, target: str, library: str, *options: str) -> tuple[Cost, Cost]:
+    """Returns the cost of compiling the program with one type, and that of each further type."""
+    first = build(workspace, target, library, *options)
+    further = build(workspace, target, f"{library},further-types", *options).minus(first)
+    return first, Cost(further.size / FURTHER_TYPES, further.seconds / FURTHER_TYPES)
+
+
+def build(workspace: Workspace, target: str, features: str, *options: str) -> Cost:
     """Builds and runs the program. Returns its size and the CPU time of the build."""
     profile = [] if workspace.quick else ["--release"]
-    command = ["cargo", "build", "--frozen", *profile, "--features", features, "--target-dir", target]
+    command = ["cargo", "build", "--frozen", *profile, *options, "--features", features, "--target-dir", target]
     environment = os.environ | {"RUSTC_WRAPPER": "", "CARGO_INCREMENTAL": "0"}  # A cache would hide the time.
     start = cpu_seconds_of_children()
     subprocess.run(command, cwd=workspace.built / "footprint", env=environment, check=True)

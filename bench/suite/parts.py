@@ -44,11 +44,12 @@ PARTS = {
     "python": Part(750),
     "arguments": Part(330, rounds=15),
     "results": Part(120),
-    "footprint": Part(420),
+    "footprint": Part(540),
     "redis": Part(90, needs_servers=True),
     "stores": Part(390, "leader follower", needs_servers=True),
     "job": Part(90, needs_servers=True),
     "proxy": Part(450, rounds=11),
+    "payments": Part(1500, needs_servers=True, rounds=5),
     "expiry": Part(360, "eviction idle"),
 }
 # The time limit of a part that is rerun or is part of a quick run, in seconds.

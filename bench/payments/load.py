@@ -1,8 +1,7 @@
-"""Prints the payments a second of one worker, with and without `@once`. The two shops take turns."""
+"""Measures the payments a second of one worker, with and without `@once`. The two shops take turns."""
 
 from __future__ import annotations
 
-import argparse
 import itertools
 import json
 import os
@@ -13,20 +12,23 @@ import time
 import timeit
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from http.client import HTTPConnection
-from pathlib import Path
+from typing import NamedTuple
 from uuid import uuid4
 
 from sqlalchemy import URL, NullPool, create_engine, make_url, text
 
 from bench.payments.relay import Relay
 from bench.payments.shops import SCHEMA, Settings
+from bench.suite.rounds import Recorder
 from bench.suite.servers import Servers, free_port
+from bench.suite.workspace import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 FRAMEWORKS = ("flask", "fastapi", "django")
 DRIVERS = {"postgres": "postgresql+psycopg", "mysql": "mysql+mysqldb"}
 CLIENTS = 16
+ROUND_TRIP_SECONDS = 0.005
 TURN_SECONDS = 5.0
 ARRIVAL_SECONDS = 0.4
 """The clients start within this time. In lockstep, they would all wait for the bank while the worker is idle."""
@@ -42,34 +44,38 @@ WORKER_CORE, *LOAD_CORES = sorted(os.sched_getaffinity(0))
 orders = itertools.count(1)
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m bench.payments", description=__doc__)
-    parser.add_argument("--frameworks", nargs="+", choices=FRAMEWORKS, default=FRAMEWORKS)
-    parser.add_argument("--databases", nargs="+", choices=DRIVERS, default=DRIVERS)
-    parser.add_argument("--round-trip", type=float, default=5, help="in milliseconds")
-    parser.add_argument("--pool-size", type=int, default=DEFAULT_POOL_SIZE)
-    parser.add_argument("--max-overflow", type=int, default=DEFAULT_MAX_OVERFLOW)
-    parser.add_argument("--load-user", action="store_true", help="query the database before the view")
-    parser.add_argument("--rounds", type=int, default=5)
-    options = parser.parse_args()
+class Workload(NamedTuple):
+    framework: str
+    database: str
+    variant: str = "default"
+    pool_size: int = DEFAULT_POOL_SIZE
+    max_overflow: int = DEFAULT_MAX_OVERFLOW
+    loads_user: bool = False
+
+
+WORKLOADS = [
+    *(Workload(framework, database) for framework in FRAMEWORKS for database in DRIVERS),
+    Workload("flask", "postgres", "login", loads_user=True),
+    Workload("flask", "postgres", "login-fixed-pool", pool_size=2 * CLIENTS, max_overflow=0, loads_user=True),
+]
+
+
+def measure(recorder: Recorder) -> None:
     os.sched_setaffinity(0, LOAD_CORES)
-    print(f"{'':20}{'without':>8}{'with':>8}{'ratio':>8}  range")
-    for framework, database in itertools.product(options.frameworks, options.databases):
+    for workload in WORKLOADS:
         with Servers() as servers:
-            ports = []
-            for has_once in False, True:
-                url = create_database(database, options.round_trip / 1000)
-                settings = Settings(url, has_once, options.pool_size, options.max_overflow, options.load_user)
-                ports.append(start(servers, framework, settings))
-            # The first round only opens the connections.
-            rounds = [[measure(port) for port in ports] for _ in range(1 + options.rounds)][1:]
-        plain, protected = (statistics.median(rates) for rates in zip(*rounds))
-        ratios = [with_once / without for without, with_once in rounds]
-        figures = f"{plain:8.1f}{protected:8.1f}{statistics.median(ratios):8.2f}  {min(ratios):.2f}-{max(ratios):.2f}"
-        print(f"{framework:10}{database:10}{figures}", flush=True)
+            shops = {}
+            for name, has_once in ("plain shop", False), ("onceflight", True):
+                url = create_database(workload.database)
+                settings = Settings(url, has_once, workload.pool_size, workload.max_overflow, workload.loads_user)
+                port = start(servers, workload.framework, settings)
+                take_turn(port)  # The first turn only opens the connections.
+                shops[name] = partial(take_turn, port)
+            benchmark = f"payments-{workload.framework}-{workload.database}-{workload.variant}"
+            recorder.compare({benchmark: "1/s"}, shops, n=CLIENTS)
 
 
-def create_database(kind: str, round_trip: float) -> str:
+def create_database(kind: str) -> str:
     """Creates a shop's database on a server of `scripts/servers.sh`, and returns its URL behind a relay."""
     server = make_url(os.environ[f"ONCEFLIGHT_TEST_{kind.upper()}"]).set(drivername=DRIVERS[kind])
     shop = server.set(database=f"shop_{uuid4().hex}")
@@ -79,11 +85,11 @@ def create_database(kind: str, round_trip: float) -> str:
             connection.execute(text(statement))
         engine.dispose()
     assert server.port is not None, "the private servers have no default ports"
-    relay = Relay(server.port, round_trip)
+    relay = Relay(server.port, ROUND_TRIP_SECONDS)
     distant = shop.set(port=relay.port)
     # The relay's own overhead is part of the round trip.
-    overhead = time_of_query(distant) - time_of_query(shop) - round_trip
-    relay.delay = max(0, round_trip - overhead)
+    overhead = time_of_query(distant) - time_of_query(shop) - ROUND_TRIP_SECONDS
+    relay.delay = max(0, ROUND_TRIP_SECONDS - overhead)
     return str(distant)
 
 
@@ -101,7 +107,7 @@ def start(servers: Servers, framework: str, settings: Settings) -> int:
         command = f"uvicorn --port {port} --factory bench.payments.shops:fastapi"
     else:
         command = f"gunicorn --bind 127.0.0.1:{port} --threads {CLIENTS} bench.payments.shops:{framework}()"
-    environment = {"PYTHONPATH": str(ROOT / "python"), **os.environ, "SHOP": json.dumps(settings._asdict())}
+    environment = os.environ | {"SHOP": json.dumps(settings._asdict())}
     arguments = [sys.executable, "-m", *command.split(), "--log-level", "warning"]
     process = subprocess.Popen(arguments, cwd=ROOT, env=environment)
     os.sched_setaffinity(process.pid, {WORKER_CORE})
@@ -109,7 +115,7 @@ def start(servers: Servers, framework: str, settings: Settings) -> int:
     return port
 
 
-def measure(port: int) -> float:
+def take_turn(port: int) -> list[float]:
     """Returns the payments a second. Each client pays new orders, one after another, for one turn."""
 
     def pay_orders(client: int) -> float:
@@ -127,8 +133,4 @@ def measure(port: int) -> float:
         return count / (time.monotonic() - began)
 
     with ThreadPoolExecutor(CLIENTS) as clients:
-        return sum(clients.map(pay_orders, range(CLIENTS)))
-
-
-if __name__ == "__main__":
-    main()
+        return [sum(clients.map(pay_orders, range(CLIENTS)))]
