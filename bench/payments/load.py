@@ -14,7 +14,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 from http.client import HTTPConnection
-from typing import NamedTuple
 from uuid import uuid4
 
 from sqlalchemy import URL, NullPool, create_engine, make_url, text
@@ -34,9 +33,8 @@ ARRIVAL_SECONDS = 0.4
 """The clients start within this time. In lockstep, they would all wait for the bank while the worker is idle."""
 PROBES = 50
 REQUEST_TIMEOUT = 120.0
-# These are SQLAlchemy's defaults.
-DEFAULT_POOL_SIZE = 5
-DEFAULT_MAX_OVERFLOW = 10
+CONNECTIONS = (1, 8)
+"""The values of the option `onceflight_connections`. The first is its default."""
 
 WORKER_CORE, *LOAD_CORES = sorted(os.sched_getaffinity(0))
 """The worker has a core of its own, so that the clients and the relay don't take its CPU time."""
@@ -44,35 +42,19 @@ WORKER_CORE, *LOAD_CORES = sorted(os.sched_getaffinity(0))
 orders = itertools.count(1)
 
 
-class Workload(NamedTuple):
-    framework: str
-    database: str
-    variant: str = "default"
-    pool_size: int = DEFAULT_POOL_SIZE
-    max_overflow: int = DEFAULT_MAX_OVERFLOW
-    loads_user: bool = False
-
-
-WORKLOADS = [
-    *(Workload(framework, database) for framework in FRAMEWORKS for database in DRIVERS),
-    Workload("flask", "postgres", "login", loads_user=True),
-    Workload("flask", "postgres", "login-fixed-pool", pool_size=2 * CLIENTS, max_overflow=0, loads_user=True),
-]
-
-
 def measure(recorder: Recorder) -> None:
     os.sched_setaffinity(0, LOAD_CORES)
-    for workload in WORKLOADS:
+    contestants = {"plain shop": None} | {f"onceflight {count}": count for count in CONNECTIONS}
+    for framework, database in itertools.product(FRAMEWORKS, DRIVERS):
         with Servers() as servers:
             shops = {}
-            for name, has_once in ("plain shop", False), ("onceflight", True):
-                url = create_database(workload.database)
-                settings = Settings(url, has_once, workload.pool_size, workload.max_overflow, workload.loads_user)
-                port = start(servers, workload.framework, settings)
+            for name, connections in contestants.items():
+                if framework == "django" and connections == CONNECTIONS[-1]:
+                    continue  # Django claims on the request's own connection, and has no such option.
+                port = start(servers, framework, Settings(create_database(database), connections))
                 take_turn(port)  # The first turn only opens the connections.
                 shops[name] = partial(take_turn, port)
-            benchmark = f"payments-{workload.framework}-{workload.database}-{workload.variant}"
-            recorder.compare({benchmark: "1/s"}, shops, n=CLIENTS)
+            recorder.compare({f"payments-{framework}-{database}": "1/s"}, shops, n=CLIENTS)
 
 
 def create_database(kind: str) -> str:

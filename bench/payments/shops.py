@@ -17,18 +17,22 @@ BANK_SECONDS = 0.2
 SCHEMA = "CREATE TABLE receipts (id bigint PRIMARY KEY)"
 FIND_RECEIPT = "SELECT id FROM receipts WHERE id = :order"
 SAVE_RECEIPT = "INSERT INTO receipts VALUES (:order)"
-FIND_USER = "SELECT 1"
 
 urlpatterns: list[Any] = []
 
 
 class Settings(NamedTuple):
     url: str
-    has_once: bool
-    pool_size: int
-    max_overflow: int
-    loads_user: bool
-    """Whether the request queries its user before the view, and so holds a connection while it claims its key."""
+    connections: int | None
+    """The option `onceflight_connections`, or None for the shop without `@once`."""
+
+    @property
+    def has_once(self) -> bool:
+        return self.connections is not None
+
+    @property
+    def engine_options(self) -> dict[str, Any]:
+        return {"execution_options": {"onceflight_connections": self.connections}} if self.has_once else {}
 
 
 @cache
@@ -63,14 +67,9 @@ def flask() -> Any:
     settings = _settings()
     app = Flask(__name__)
     app.config["SQLALCHEMY_DATABASE_URI"] = settings.url
-    db = SQLAlchemy(app, engine_options={"pool_size": settings.pool_size, "max_overflow": settings.max_overflow})
+    db = SQLAlchemy(app, engine_options=settings.engine_options)
     if settings.has_once:
         Idempotency(app, user=lambda: "ada")
-
-    @app.before_request
-    def load_user() -> None:
-        if settings.loads_user:
-            db.session.execute(text(FIND_USER))
 
     @app.post("/<int:order>")
     @_protection(once)
@@ -87,14 +86,12 @@ def fastapi() -> Any:
 
     settings = _settings()
     app = FastAPI()
-    engine = create_engine(settings.url, pool_size=settings.pool_size, max_overflow=settings.max_overflow)
+    engine = create_engine(settings.url, **settings.engine_options)
     if settings.has_once:
         app.add_middleware(IdempotencyMiddleware)
 
     def open_session() -> Iterator[Session]:
         with Session(engine) as session:
-            if settings.loads_user:
-                session.execute(text(FIND_USER))
             yield session
 
     @app.post("/{order}")
@@ -139,8 +136,6 @@ def django() -> Any:
     @_protection(once)
     def pay(request: Any, order: int) -> Any:
         with transaction.atomic(savepoint=False), connection.cursor() as cursor:
-            if settings.loads_user:
-                cursor.execute(FIND_USER)
             cursor.execute(FIND_RECEIPT.replace(":order", "%s"), [order])
             if cursor.fetchone() is None:
                 _charge(partial(provider_key, request))

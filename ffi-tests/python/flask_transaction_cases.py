@@ -389,7 +389,7 @@ class Transactions(Case):
             failures.append(use)
             raise _work.Unavailable
 
-        with mock.patch.object(_work.Work, "_settle", lambda work, verdict, _: settle(work, verdict, unavailable)):
+        with mock.patch.object(_work.Work, "_settle", lambda work, verdict: settle(work, verdict, unavailable)):
             self.assertEqual((self.post("/tea").text, len(failures)), ("ordered", 1))
         until(lambda: self.post("/tea").text == "ordered", "the replay")
         self.assertEqual(self.orders(), ["tea"])

@@ -1,4 +1,4 @@
-"""Kills workers that borrow connections: under gevent and with an asynchronous engine, also behind PgBouncer."""
+"""Kills workers with several dedicated connections: under gevent, with an async engine, and behind PgBouncer."""
 
 import os
 import subprocess

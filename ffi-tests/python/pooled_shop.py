@@ -95,10 +95,6 @@ class FlaskShop(Shop):
             session.commit()
             return "paid"
 
-    def open_connections(self, count):
-        for connection in [self.engine.connect() for _ in range(count)]:
-            connection.close()
-
 
 class AsyncShop(Shop):
     def __init__(self, url, policy, **engine_options):
@@ -130,12 +126,10 @@ class AsyncShop(Shop):
     def client(self):
         return self._client
 
-    def open_connections(self, count):
-        async def open_all():
-            for connection in [await self._engine.connect() for _ in range(count)]:
-                await connection.close()
 
-        self._client.portal.call(open_all)
+def connections(count):
+    """Returns the engine's options for this many dedicated connections."""
+    return {"execution_options": {"onceflight_connections": count}}
 
 
 def shop_for(url, policy, **engine_options):
@@ -147,7 +141,7 @@ def crashing_app():
     url = make_url(os.environ["SHOP_DATABASE"])
     # Older versions of PgBouncer support no prepared statements.
     arguments = {"prepare_threshold": None} if url.get_driver_name().startswith("psycopg") else {}
-    shop = shop_for(url, {**LOCK, "atomic": True}, connect_args=arguments)
+    shop = shop_for(url, {**LOCK, "atomic": True}, connect_args=arguments, **connections(4))
 
     def charge(order):
         with open(os.environ["SHOP_CHARGES"], "a") as charges:

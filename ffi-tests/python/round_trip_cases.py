@@ -3,15 +3,9 @@
 import socket
 import threading
 from contextlib import closing, suppress
-from unittest import mock
 
 import pytest
 from pooled_shop import REPEATABLE_LOCK, Database, needs_servers, shop_for
-
-from onceflight._once.sqlalchemy import turns
-from onceflight._once.sqlalchemy.dedicated_connection import dedicated_connection_of
-
-from capi import PATIENCE
 
 pytestmark = needs_servers
 
@@ -81,16 +75,3 @@ def test_round_trips_of_a_payment_and_its_replay(driver):
                 assert shop.charges == list(range(PAYMENTS))
             counts.append((min(payments), min(replays)))
     assert counts == ROUND_TRIPS[driver]
-
-
-@pytest.mark.parametrize("driver, expected", [("postgresql+psycopg", 27), ("mysql+mysqldb", 32)])
-def test_round_trips_on_a_borrowed_connection(driver, expected):
-    with (
-        mock.patch.object(turns, "STALL_TIMEOUT", PATIENCE),
-        Database(driver) as database,
-        closing(CountingRelay(database.url.port)) as relay,
-        shop_for(database.url.set(port=relay.port), REPEATABLE_LOCK) as shop,
-    ):
-        assert shop.pay(PAYMENTS) == 200
-        with dedicated_connection_of(shop.engine).turns.take(turns.Purpose.CLAIM, lambda: None):
-            assert min(count(relay, shop, order, str(order)) for order in range(PAYMENTS)) == expected

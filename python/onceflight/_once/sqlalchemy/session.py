@@ -98,10 +98,6 @@ class ViewSession:
             self._deferred.start(self._end_changes, may_lock=may_lock, is_shared=bool(self._database.file))
 
     @property
-    def has_connection(self) -> bool:
-        return self._connection is not None
-
-    @property
     def is_rolled_back(self) -> bool:
         return self.last_commit is LastCommit.FAILED
 

@@ -1,0 +1,141 @@
+"""Tests the order of onceflight's transactions, and the dedicated connections that they use."""
+
+from contextlib import ExitStack, contextmanager
+from unittest import mock
+
+import pytest
+from pooled_shop import LOCK, REPEATABLE_LOCK, Database, FlaskShop, connections, needs_servers, shop_for
+from sqlalchemy import create_engine, event, text
+
+from onceflight import InvalidArgument
+from onceflight._once.sqlalchemy import turns
+from onceflight._once.sqlalchemy.dedicated_connection import dedicated_connection_of
+from onceflight._once.sqlalchemy.turns import Purpose, Turns
+
+from capi import PATIENCE, Thread, until
+
+POSTGRES, MYSQL = "postgresql+psycopg", "mysql+mysqldb"
+
+
+@pytest.fixture(autouse=True)
+def without_stalls():
+    with mock.patch.object(turns, "STALL_TIMEOUT", 2 * PATIENCE):
+        yield
+
+
+def length_of(line):
+    return len(line._urgent) + len(line._claims)
+
+
+def is_waiting(line):
+    return any(turn._waiters for turn in list(line._claims))
+
+
+def pass_through(line, purpose=Purpose.CLAIM):
+    with line.take(purpose):
+        pass
+
+
+class TestTurns:
+    def test_claims_come_last_and_one_settlement_precedes_a_heartbeat(self):
+        line, served, threads = Turns(1), [], []
+
+        def transact(name, purpose):
+            with line.take(purpose):
+                served.append(name)
+
+        def start(name, purpose, length):
+            threads.append(Thread(transact, name, purpose))
+            until(lambda: length_of(line) == length)
+
+        with line.take(Purpose.CLAIM):
+            start("claim 1", Purpose.CLAIM, 1)
+            start("claim 2", Purpose.CLAIM, 2)
+            start("settlement 1", Purpose.SETTLEMENT, 3)
+            start("settlement 2", Purpose.SETTLEMENT, 3)
+            start("heartbeat", Purpose.HEARTBEAT, 4)
+        for thread in threads:
+            thread.result()
+        assert served[:2] == ["settlement 1", "heartbeat"]
+        assert served.index("claim 1") < served.index("claim 2")
+
+    def test_a_transaction_beyond_the_capacity_waits_for_any_of_the_others(self):
+        line = Turns(2)
+        with line.take(Purpose.CLAIM):
+            with line.take(Purpose.CLAIM):
+                third = Thread(pass_through, line)
+                until(lambda: is_waiting(line), "the third transaction's wait")
+            third.result()
+
+    def test_a_stalled_transaction_is_passed_and_does_not_end_its_successors_turn(self):
+        line = Turns(1)
+        with ExitStack() as stalled:
+            with mock.patch.object(turns, "STALL_TIMEOUT", 0):
+                stalled.enter_context(line.take(Purpose.CLAIM))
+            with line.take(Purpose.CLAIM):
+                stalled.close()
+                third = Thread(pass_through, line)
+                until(lambda: is_waiting(line), "the third transaction's wait")
+            third.result()
+
+    def test_an_interrupted_wait_leaves_the_line(self):
+        line = Turns(1)
+        with line.take(Purpose.CLAIM), mock.patch.object(turns, "monotonic", side_effect=KeyboardInterrupt):
+            with pytest.raises(KeyboardInterrupt):
+                pass_through(line, Purpose.SETTLEMENT)
+        assert (length_of(line), line._settlement_gate.locked()) == (0, False)
+
+
+class TestOption:
+    @pytest.mark.parametrize("count, error", [(0, InvalidArgument), ("8", TypeError)])
+    def test_an_invalid_count_is_rejected(self, count, error):
+        with pytest.raises(error, match="such as onceflight_connections=8"):
+            dedicated_connection_of(create_engine("sqlite://", **connections(count)))
+
+    def test_sqlite_keeps_one_connection(self):
+        assert dedicated_connection_of(create_engine("sqlite://", **connections(8))).turns.capacity == 1
+
+
+@contextmanager
+def busy_worker(driver, policy=REPEATABLE_LOCK, **engine_options):
+    """Provides a shop with one busy dedicated connection, and a function that frees it."""
+    with Database(driver) as database, shop_for(database.url, policy, **engine_options) as shop, ExitStack() as turn:
+        assert shop.pay(0, "first") == 200
+        turn.enter_context(dedicated_connection_of(shop.engine).turns.take(Purpose.CLAIM))
+        yield database, shop, turn.close
+
+
+@needs_servers
+class TestPayments:
+    def test_a_claim_waits_instead_of_using_the_applications_idle_connections(self):
+        """After a fork, other workers may share such a connection, and would read each other's responses."""
+        with busy_worker(POSTGRES) as (_, shop, free):
+            assert shop.engine.pool.checkedin()
+            replay = Thread(shop.pay, 0, "first")
+            until(lambda: is_waiting(dedicated_connection_of(shop.engine).turns), "the claim's wait")
+            free()
+            assert (replay.result(), shop.charges) == (200, [0])
+
+    @pytest.mark.parametrize("policy", [{}, REPEATABLE_LOCK], ids=["plain", "lock"])
+    @pytest.mark.parametrize("driver", [POSTGRES, "postgresql+asyncpg", MYSQL])
+    def test_an_order_is_paid_once_beside_a_busy_connection(self, driver, policy):
+        with busy_worker(driver, policy, **connections(2)) as (database, shop, _):
+            assert [Thread(shop.pay, 1, "key").result() for _ in range(2)] == [200, 200]
+            assert (shop.charges, database.receipts()) == ([0, 1], [0, 1])
+
+    def test_dead_idle_connections_fail_no_payment(self):
+        count = 3
+        with Database(POSTGRES) as database, FlaskShop(database.url, LOCK, **connections(count)) as shop:
+            assert shop.pay(0) == 200
+            dedicated = dedicated_connection_of(shop.engine)
+            with ExitStack() as stack:
+                opened = [stack.enter_context(dedicated.connect(shop.engine)) for _ in range(count)]
+                processes = [connection.scalar(text("SELECT pg_backend_pid()")) for connection in opened]
+            for process in processes:
+                database.admin.exec_driver_sql(f"SELECT pg_terminate_backend({process}, {int(PATIENCE * 1000)})")
+            assert shop.pay(1) == 200
+
+    def test_a_checkout_listener_may_begin_a_transaction_on_mysql(self):
+        with Database(MYSQL) as database, FlaskShop(database.url, LOCK) as shop:
+            event.listen(shop.engine, "checkout", lambda driver, *_: driver.cursor().execute("SELECT * FROM receipts"))
+            assert ([shop.pay(1, "key") for _ in range(2)], shop.charges) == ([200, 200], [1])
