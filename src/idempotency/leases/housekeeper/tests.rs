@@ -119,13 +119,8 @@ fn retried_claim_stays_ahead_of_notes() {
         [("note", true, true), ("tried", true, false), ("new", false, false)]
     {
         let key = Arc::new(RecordKey::new("", name).unwrap());
-        pending.insert(PendingRelease {
-            key,
-            cleanup: Cleanup::Evict,
-            expires_at: NEVER,
-            was_tried,
-            is_note,
-        });
+        let cleanup = Cleanup::Evict;
+        pending.insert(PendingRelease { key, cleanup, was_tried, is_note, ..release(NEVER) });
     }
     let names: Vec<_> = pending.queue.iter().map(|it| it.key.key()).collect();
     assert_eq!(names, [&b"new"[..], b"tried", b"note"]);
