@@ -78,11 +78,8 @@ impl News for RedisListener {
                     }
                 }
                 Ok(Err(server_error)) => return Err(reply_error(&self.address, &server_error)),
-                Err(error) if !error.is_timeout() => {
-                    return Err(connection_error(&self.address, &error));
-                }
-                Err(_) if Instant::now() < idle_until => return Ok(()),
-                Err(error) if self.ping_sent.is_some() => {
+                Err(error) if error.is_timeout() && Instant::now() < idle_until => return Ok(()),
+                Err(error) if !error.is_timeout() || self.ping_sent.is_some() => {
                     return Err(connection_error(&self.address, &error));
                 }
                 Err(_) => self.ping()?,
