@@ -70,13 +70,11 @@ impl Evaluation {
     pub fn reused(&mut self, first: &CheckResponse, reused: &CheckResponse) {
         let status = code(reused);
         let executed = reused.status.is_success() && reused.body != first.body;
+        let why = format!("a different body with the same key returned {status}, not 422");
         if executed || reused.status.is_server_error() {
-            self.add_to_both(format!(
-                "a different body with the same key returned {status}, not 422"
-            ));
+            self.add_to_both(why);
         } else if reused.status != StatusCode::UNPROCESSABLE_ENTITY {
-            self.draft
-                .add(format!("a different body with the same key returned {status}, not 422"));
+            self.draft.add(why);
         }
     }
 
