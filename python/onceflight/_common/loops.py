@@ -10,7 +10,7 @@ import asyncio
 import sys
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Callable, Coroutine, Set, TypeVar, cast
+from typing import Any, Callable, Coroutine, Optional, Set, TypeVar, cast
 
 T = TypeVar("T")
 
@@ -25,9 +25,14 @@ def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("a coroutine has suspended on a thread, where no loop resumes it")
 
 
+def running_loop() -> Optional[asyncio.AbstractEventLoop]:
+    """Returns None under Trio, and on a thread without a loop."""
+    return asyncio._get_running_loop()
+
+
 def trio() -> Any:
     """Returns the ``trio`` module if Trio is the running loop, and otherwise None."""
-    return sys.modules.get("trio") if asyncio._get_running_loop() is None else None
+    return sys.modules.get("trio") if running_loop() is None else None
 
 
 def start_task(coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:

@@ -17,6 +17,8 @@ from weakref import WeakKeyDictionary
 from sqlalchemy import inspect
 from sqlalchemy.orm import InstanceState, Session
 
+from ..._common.loops import running_loop
+
 LOOP_CHECK_INTERVAL = 1.0
 """The number of seconds between checks that the event loop which has to run a listener still exists."""
 _MISSING = object()
@@ -51,7 +53,7 @@ class CommitSnapshot:
 
     def save_context(self) -> None:
         self._context = copy_context()
-        self._loop = _running_loop()
+        self._loop = running_loop()
 
     def save_session(self) -> None:
         """Saves the loaded attributes, and the collections in ``session.info``, in the session and in the namespace."""
@@ -148,7 +150,7 @@ def _overridden(target: Dict[str, Any], values: Dict[str, Any]) -> Iterator[None
 
 def _call_on(loop: Optional[asyncio.AbstractEventLoop], function: Callable[[], None]) -> None:
     """An asynchronous endpoint may use a synchronous session, whose listener then expects to start a task."""
-    if loop is None or loop is _running_loop() or not loop.is_running():
+    if loop is None or loop is running_loop() or not loop.is_running():
         return function()
 
     async def call() -> None:
@@ -159,10 +161,3 @@ def _call_on(loop: Optional[asyncio.AbstractEventLoop], function: Callable[[], N
         if loop.is_closed() and future.cancel():
             return function()
     future.result()
-
-
-def _running_loop() -> Optional[asyncio.AbstractEventLoop]:
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None
