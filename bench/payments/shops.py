@@ -14,6 +14,7 @@ from sqlalchemy import create_engine, make_url, text
 from sqlalchemy.orm import Session
 
 BANK_SECONDS = 0.2
+POOL_SIZE = 8
 SCHEMA = "CREATE TABLE receipts (id bigint PRIMARY KEY)"
 FIND_RECEIPT = "SELECT id FROM receipts WHERE id = :order"
 SAVE_RECEIPT = "INSERT INTO receipts VALUES (:order)"
@@ -32,7 +33,8 @@ class Settings(NamedTuple):
 
     @property
     def engine_options(self) -> dict[str, Any]:
-        return {"execution_options": {"onceflight_connections": self.connections}} if self.has_once else {}
+        options = {"onceflight_connections": self.connections} if self.has_once else {}
+        return {"pool_size": POOL_SIZE, "execution_options": options}
 
 
 @cache

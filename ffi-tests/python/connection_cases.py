@@ -5,11 +5,11 @@ from unittest import mock
 
 import pytest
 from pooled_shop import LOCK, REPEATABLE_LOCK, Database, FlaskShop, connections, needs_servers, shop_for
-from sqlalchemy import create_engine, event, text
+from sqlalchemy import NullPool, create_engine, event, text
 
 from onceflight import InvalidArgument
 from onceflight._once.sqlalchemy import turns
-from onceflight._once.sqlalchemy.dedicated_connection import dedicated_connection_of
+from onceflight._once.sqlalchemy.dedicated_connection import capacity_of, dedicated_connection_of
 from onceflight._once.sqlalchemy.turns import Purpose, Turns
 
 from capi import PATIENCE, Thread, until
@@ -90,10 +90,21 @@ class TestOption:
     @pytest.mark.parametrize("count, error", [(0, InvalidArgument), ("8", TypeError)])
     def test_an_invalid_count_is_rejected(self, count, error):
         with pytest.raises(error, match="such as onceflight_connections=8"):
-            dedicated_connection_of(create_engine("sqlite://", **connections(count)))
+            capacity_of(create_engine("sqlite://", **connections(count)))
 
     def test_sqlite_keeps_one_connection(self):
-        assert dedicated_connection_of(create_engine("sqlite://", **connections(8))).turns.capacity == 1
+        assert capacity_of(create_engine("sqlite://", **connections(8))) == 1
+
+    @pytest.mark.parametrize(
+        "pool, capacity", [({}, 5), ({"pool_size": 20}, 8), ({"pool_size": 0}, 8), ({"poolclass": NullPool}, 8)]
+    )
+    def test_the_pools_size_limits_the_count(self, pool, capacity):
+        engine = create_engine(f"{POSTGRES}://", **pool, **connections(8))
+        assert capacity_of(engine) == capacity
+
+    def test_the_first_transaction_runs_alone(self):
+        engine = create_engine(f"{POSTGRES}://", **connections(8))
+        assert dedicated_connection_of(engine).turns.capacity == 1
 
 
 @contextmanager
