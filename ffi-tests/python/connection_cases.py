@@ -1,6 +1,7 @@
 """Tests the order of onceflight's transactions, and the dedicated connections that they use."""
 
 from contextlib import ExitStack, contextmanager
+from itertools import groupby
 from unittest import mock
 
 import pytest
@@ -8,6 +9,7 @@ from pooled_shop import LOCK, REPEATABLE_LOCK, Database, FlaskShop, connections,
 from sqlalchemy import NullPool, create_engine, event, text
 
 from onceflight import InvalidArgument
+from onceflight._once import leases
 from onceflight._once.sqlalchemy import turns
 from onceflight._once.sqlalchemy.dedicated_connection import capacity_of, dedicated_connection_of
 from onceflight._once.sqlalchemy.turns import Purpose, Turns
@@ -133,6 +135,23 @@ class TestPayments:
         with busy_worker(driver, policy, **connections(2)) as (database, shop, _):
             assert [Thread(shop.pay, 1, "key").result() for _ in range(2)] == [200, 200]
             assert (shop.charges, database.receipts()) == ([0, 1], [0, 1])
+
+    def test_each_transaction_of_a_payment_waits_with_its_own_priority(self):
+        with (
+            mock.patch.object(leases, "scheduler") as scheduler,
+            mock.patch.object(Turns, "take", autospec=True, side_effect=Turns.take) as take,
+            Database(POSTGRES) as database,
+            FlaskShop(database.url, LOCK) as shop,
+        ):
+            shop.slow_order = 1
+            payment = Thread(shop.pay, 1)
+            assert shop.at_bank.wait(PATIENCE)
+            send_heartbeat = scheduler.add.call_args.args[0]
+            send_heartbeat()
+            shop.bank_responds.set()
+            assert payment.result() == 200
+        purposes = [purpose for purpose, _ in groupby(call.args[1] for call in take.call_args_list)]
+        assert purposes == [Purpose.CLAIM, Purpose.HEARTBEAT, Purpose.SETTLEMENT]
 
     def test_dead_idle_connections_fail_no_payment(self):
         count = 3
