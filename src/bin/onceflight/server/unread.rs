@@ -33,7 +33,7 @@ use crate::net::{BoxError, FramePoll, IdleTimer};
 /// The length up to which [`Memory`] does not count a body.
 const MAX_UNCOUNTED_LEN: usize = 4 << 10;
 
-/// How often a running timer checks the client's progress and the memory.
+/// How often a response that has exceeded the timeout checks whether memory has become short.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When a response last produced or sent data.
@@ -197,10 +197,9 @@ impl UnreadTimer {
             return Poll::Pending;
         }
         loop {
-            ready!(self.next_check.poll(cx, CHECK_INTERVAL));
-            let is_overdue = self.last_progress.lock().elapsed() >= idle_timeout;
+            let remaining = idle_timeout.saturating_sub(self.last_progress.lock().elapsed());
             // Requests are rejected at three quarters of the limit, so resets must begin earlier.
-            if is_overdue && self.memory.used() > self.memory.limit() / 2 {
+            if remaining.is_zero() && self.memory.used() > self.memory.limit() / 2 {
                 log::warn!(
                     "an HTTP/2 response was reset, because it was unread for --client-timeout-ms \
                      and more than half of --max-body-memory is in use"
@@ -208,6 +207,8 @@ impl UnreadTimer {
                 return Poll::Ready(());
             }
             self.next_check.restart();
+            // An earlier wakeup could let this stream take the window before older streams.
+            ready!(self.next_check.poll(cx, remaining.max(CHECK_INTERVAL)));
         }
     }
 }
