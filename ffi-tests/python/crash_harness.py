@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import importlib
+import itertools
 import os
 import random
 import re
@@ -137,6 +138,10 @@ def workers(server):
     return [int(pid) for pid in children if b"resource_tracker" not in Path(f"/proc/{pid}/cmdline").read_bytes()]
 
 
+class NoFinalResponse(AssertionError):
+    """A request was retried until the time limit."""
+
+
 def send(port, method, path, headers, body=b""):
     """Retries a request until it gets a final response."""
     deadline = time.monotonic() + PATIENCE
@@ -152,7 +157,7 @@ def send(port, method, path, headers, body=b""):
             time.sleep(0.02)
         finally:
             connection.close()
-    raise AssertionError(f"{path} never got a final response")
+    raise NoFinalResponse(f"{path} never got a final response")
 
 
 def wait_for_charge(file, size):
@@ -186,9 +191,23 @@ def order_while_killing_workers(server, charges, order):
             with contextlib.suppress(FileNotFoundError, ProcessLookupError, IndexError):
                 os.kill(rng.choice(workers(server)), signal.SIGKILL)
 
+    def order_while_charges_continue(number):
+        # A worker restarts after each charge, so the time limit applies to one charge rather than to all orders.
+        for _ in range(ORDERS):
+            size = charges.stat().st_size
+            try:
+                return order(number)
+            except NoFinalResponse:
+                if charges.stat().st_size == size:
+                    raise
+        return order(number)
+
     killer = Thread(kill)
     try:
-        sent = {number: [Thread(order, number) for _ in range(2)] for number in range(1, ORDERS + 1)}
+        numbers = range(1, ORDERS + 1)
+        sent = {number: [Thread(order_while_charges_continue, number) for _ in range(2)] for number in numbers}
+        for thread in itertools.chain.from_iterable(sent.values()):
+            thread.join()
         results = {number: {result_of(*each.result()) for each in both} for number, both in sent.items()}
     finally:
         done.set()
