@@ -196,10 +196,12 @@ impl UnreadTimer {
         if !self.is_running {
             return Poll::Pending;
         }
+        let remaining = || idle_timeout.saturating_sub(self.last_progress.lock().elapsed());
         loop {
-            let remaining = idle_timeout.saturating_sub(self.last_progress.lock().elapsed());
+            // An earlier wakeup could let this stream take the window before older streams.
+            ready!(self.next_check.poll(cx, remaining().max(CHECK_INTERVAL)));
             // Requests are rejected at three quarters of the limit, so resets must begin earlier.
-            if remaining.is_zero() && self.memory.used() > self.memory.limit() / 2 {
+            if remaining().is_zero() && self.memory.used() > self.memory.limit() / 2 {
                 log::warn!(
                     "an HTTP/2 response was reset, because it was unread for --client-timeout-ms \
                      and more than half of --max-body-memory is in use"
@@ -207,8 +209,6 @@ impl UnreadTimer {
                 return Poll::Ready(());
             }
             self.next_check.restart();
-            // An earlier wakeup could let this stream take the window before older streams.
-            ready!(self.next_check.poll(cx, remaining.max(CHECK_INTERVAL)));
         }
     }
 }
