@@ -194,11 +194,10 @@ def order_while_killing_workers(server, charges, order):
     def order_while_charges_continue(number):
         # A worker restarts after each charge, so the time limit applies to one charge rather than to all orders.
         for _ in range(ORDERS):
-            size = charges.stat().st_size
             try:
                 return order(number)
             except NoFinalResponse:
-                if charges.stat().st_size == size:
+                if time.time() - charges.stat().st_mtime > PATIENCE / 2:
                     raise
         return order(number)
 
@@ -207,7 +206,7 @@ def order_while_killing_workers(server, charges, order):
         numbers = range(1, ORDERS + 1)
         sent = {number: [Thread(order_while_charges_continue, number) for _ in range(2)] for number in numbers}
         for thread in itertools.chain.from_iterable(sent.values()):
-            thread.join()
+            thread.join(ORDERS * PATIENCE)
         results = {number: {result_of(*each.result()) for each in both} for number, both in sent.items()}
     finally:
         done.set()
