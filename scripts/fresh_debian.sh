@@ -27,7 +27,7 @@ cp -L "${SSL_CERT_FILE:-/etc/ssl/certs/ca-certificates.crt}" "$system$certificat
 
 chroot "$system" useradd --create-home --shell /bin/bash user
 echo 'user ALL=(ALL) NOPASSWD: ALL' >"$system/etc/sudoers.d/user"
-git clone --quiet --no-hardlinks . "$system/home/user/onceflight"
+git clone --quiet --no-local . "$system/home/user/onceflight" # A local clone could refer to objects outside the system.
 chroot "$system" chown -R user: /home/user
 
 # enter SYSTEM VARIABLE=VALUE... COMMAND... uses pivot_root, because some tests create user namespaces, which the kernel
