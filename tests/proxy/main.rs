@@ -1,5 +1,5 @@
 //! Tests the proxy and the operator commands as separate processes, with real sockets on both
-//! sides.
+//! sides. Only `unread_timer` runs a part of the proxy in the test's own process.
 //!
 //! The tests wait for events instead of sleeping. The backend records each request, and does not
 //! respond while it is *held*. The proxy logs each request's steps, and logs a wait only after the
@@ -43,4 +43,8 @@ mod settings;
 mod tls;
 mod truncation;
 mod unread;
+mod unread_timer;
 mod visitors;
+
+// `unread_timer` includes a source file of the proxy, which imports from `crate::net`.
+use unread_timer::net;
