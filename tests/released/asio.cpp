@@ -1,4 +1,4 @@
-// A program that uses everything in the onceflight-asio.hpp of 9e3ecfd. It must compile against the current header.
+// A program that uses everything in the onceflight-asio.hpp of a46b73a. It must compile against the current header.
 #include <utility> // Asio 1.22 uses std::exchange without including this header.
 
 #include <asio/co_spawn.hpp>

@@ -325,7 +325,7 @@ void invalidation(const Table &table)
     RETURNS(Options().evict_by_popularity().evict_by_popularity(false), Options &);
 }
 
-// The rest covers the releases from ccb6520 to 9e3ecfd. asio.cpp covers their onceflight-asio.hpp.
+// The rest covers the releases from ccb6520 to a46b73a. asio.cpp covers their onceflight-asio.hpp.
 
 // A program may share a Table with plugins that were built with another release's header.
 static_assert(sizeof(Table) == sizeof(std::pair<std::shared_ptr<void>, bool>));

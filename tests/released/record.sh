@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 here=$PWD/tests/released
-latest=9e3ecfd
+latest=a46b73a
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 python=$target/tools/bin/python
 packages=(--locked --package onceflight --package onceflight-c --all-features)
@@ -20,6 +20,7 @@ declare -A modules=(
     [5436e1c]='program readers rejections'
     [c19d0c5]='cookies program readers unkept'
     [9e3ecfd]='program readers'
+    [a46b73a]='program readers'
 )
 
 # Each release has its own target directory, because its C library would overwrite the current one.
@@ -66,7 +67,7 @@ if [[ ${1:-interface} == interface ]]; then
 fi
 
 if [[ ${1:-data} == data ]]; then
-    for release in ${2:-d6d4f8b 5f91736 182a19c 82f168f 30fc792 181e1ff ccb6520 0de1563 5436e1c c19d0c5 9e3ecfd}; do
+    for release in ${2:-d6d4f8b 5f91736 182a19c 82f168f 30fc792 181e1ff ccb6520 0de1563 5436e1c c19d0c5 9e3ecfd a46b73a}; do
         # shellcheck disable=SC2086 # Each module is a separate word.
         write "$release" ${modules[$release]}
     done

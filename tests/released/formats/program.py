@@ -286,6 +286,10 @@ class JobsOf9e3ecfd(JobsOf82f168f):
     fixture = "9e3ecfd/jobs"
 
 
+class JobsOfA46b73a(JobsOf82f168f):
+    fixture = "a46b73a/jobs"
+
+
 class Orders(Case):
     fixture, has_notes = "5f91736/proxy", True
 
@@ -395,6 +399,10 @@ class OrdersOfC19d0c5(OrdersOfCcb6520):
 
 class OrdersOf9e3ecfd(OrdersOfCcb6520):
     fixture = "9e3ecfd/proxy"
+
+
+class OrdersOfA46b73a(OrdersOfCcb6520):
+    fixture = "a46b73a/proxy"
 
 
 class OrdersOfD6d4f8b(Orders):

@@ -99,3 +99,7 @@ class ReadersOfC19d0c5(Readers):
 
 class ReadersOf9e3ecfd(Readers):
     fixture = "9e3ecfd/readers"
+
+
+class ReadersOfA46b73a(Readers):
+    fixture = "a46b73a/readers"
