@@ -139,6 +139,9 @@ struct State {
     last_timer_id: u64,
     /// The number of unfinished jobs in the `Settle` lane.
     pending_settles: usize,
+    /// The longest timeout that has proved too short for the current backlog of the `Claim` lane,
+    /// and when that record expires.
+    overload: (Duration, Timestamp),
     /// The serial numbers of the worker threads.
     workers: Vec<u32>,
     idle: usize,
@@ -167,6 +170,9 @@ struct Job(Option<u64>, Task);
 
 /// How long an idle worker waits before it exits.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long an overload is remembered. A fixed number of tasks can keep up a harmless backlog forever.
+const OVERLOAD_MEMORY: Duration = Duration::from_secs(30);
 
 /// The longest single wait of the timer thread. Timed waits don't advance while the machine sleeps,
 /// so this limit bounds how late a timer fires after the machine wakes.
@@ -202,6 +208,21 @@ impl WorkerPool {
                 task();
             }
         });
+    }
+
+    /// Records that a caller with this timeout has run out of time behind the `Claim` lane's
+    /// backlog. The record ends with that backlog.
+    pub fn record_overload(&self, timeout: Duration) {
+        let mut state = self.0.state.lock();
+        if timeout >= state.overload.0 || clock::passed(state.overload.1) {
+            state.overload = (timeout, clock::from_now(OVERLOAD_MEMORY));
+        }
+    }
+
+    /// Returns whether this timeout, or a longer one, is recorded. A zero timeout has no deadline.
+    pub fn is_overloaded_for(&self, timeout: Duration) -> bool {
+        let (longest, until) = self.0.state.lock().overload;
+        !timeout.is_zero() && timeout <= longest && !clock::passed(until)
     }
 
     /// Blocks until a lane has no queued or running job.
@@ -336,7 +357,11 @@ impl State {
 
     fn push(&mut self, lane: Lane, job: Job) {
         self.pending_settles += usize::from(lane == Lane::Settle);
-        self.lanes.entry(lane).or_default().waiting.push_back(job);
+        let queue = self.lanes.entry(lane).or_default();
+        if lane == Lane::Claim && queue.busy + queue.waiting.len() < lane.max_concurrency() {
+            self.overload = (Duration::ZERO, 0);
+        }
+        queue.waiting.push_back(job);
     }
 
     /// Takes a job from the first lane that has both a job and capacity.
