@@ -9,10 +9,14 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::clock;
 use crate::platform::sync::AtomicU64;
 
+/// Minimum time between warnings that all connections are in use.
+const BUSY_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
 #[derive(Default)]
 pub(crate) struct StoreHealth {
     /// When the current series of failures began, or 0 if the last call succeeded.
     failing_since: AtomicU64,
+    next_busy_warning: AtomicU64,
 }
 
 impl StoreHealth {
@@ -29,6 +33,15 @@ impl StoreHealth {
             }
             // The store responds in these cases, so queued callers must not fail without a call.
             Err(error) if error.is_contended() || error.is_table_locked() => {}
+            // The store responds to the calls that have the connections.
+            Err(error) if error.is_unsent() => {
+                let due = self.next_busy_warning.load(Ordering::Relaxed);
+                let next = clock::from_now(BUSY_WARNING_INTERVAL);
+                if clock::passed(due) && self.next_busy_warning.swap(next, Ordering::Relaxed) == due
+                {
+                    log::warn!(target: "onceflight", "calls to the store are failing: {error}");
+                }
+            }
             Err(error) if error.kind() == ErrorKind::Store => {
                 let since = clock::now();
                 let first = self.failing_since.compare_exchange(
