@@ -39,6 +39,28 @@ if os.fork() == 0:
 signal.pause()
 """
 
+# Closes a table and then all descriptors, as a daemon does. Prints how many of its next descriptors the library closes.
+DAEMON = """
+import os, sys
+from onceflight import Table
+
+def use_table():
+    with Table(sys.argv[1]) as table:
+        table.run("k", lambda: 1)
+
+def lost():
+    return sum(not os.path.exists(f"/proc/self/fd/{number}") for number in own)
+
+use_table()
+os.closerange(3, 1024)
+own = [os.open(sys.argv[2], os.O_RDWR | os.O_CREAT) for _ in range(8)]
+if os.fork() == 0:
+    os._exit(lost())
+print(os.waitstatus_to_exitcode(os.wait()[1]))
+use_table()
+print(lost())
+"""
+
 
 class TwoCopies(Sqlite, unittest.TestCase):
     def connect(self, **options):
@@ -152,6 +174,13 @@ class TwoCopies(Sqlite, unittest.TestCase):
         with onceflight.Table(self.url) as table:
             table.run("k", lambda: 1)
         self.assertEqual(self.descriptors(), 0)
+
+    @unittest.skipUnless(sys.platform == "linux", "needs /proc")
+    def test_kept_descriptors_that_the_program_has_closed_are_forgotten(self):
+        self.table().run("k", lambda: 1)
+        for reopened in (f"{self.path}.log", self.path):
+            with self.subTest(reopened=reopened), python("-c", DAEMON, self.url, reopened) as daemon:
+                self.assertEqual(daemon.stdout.read(), "0\n0\n")
 
     def test_a_child_keeps_no_lock_of_a_killed_parent(self):
         with python("-c", PARENT, self.url, stdin=-1) as parent:

@@ -96,7 +96,7 @@ pub unsafe extern "C" fn onceflight_table_is_at_most_once(table: *const onceflig
 /// Rejects new requests and ends all waits with ONCEFLIGHT_E_CLOSED, including those on queues.
 ///
 /// Leads can still be settled. An SQLite file is closed on return, unless the table still has a
-/// lead or another table uses the file.
+/// lead, or another table or connection uses the file.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_table_close(table: *const onceflight_table) -> i32 {
     cleanup_entry(|| {
@@ -133,7 +133,8 @@ pub unsafe extern "C" fn onceflight_table_close_wait(
 /// Closes the table, abandons its leads, and frees the table.
 ///
 /// Every other call on the table must have returned or be blocked. Blocked calls return
-/// ONCEFLIGHT_E_CLOSED. An SQLite file is closed on return, unless another table uses the file.
+/// ONCEFLIGHT_E_CLOSED. An SQLite file is closed on return, unless another table or connection, in
+/// any process, uses the file.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_table_free(table: *mut onceflight_table) {
     cleanup_entry(|| {
