@@ -6,8 +6,8 @@ response first. If the response is too long to share, the thread or task stops, 
 
 from __future__ import annotations
 
+import threading
 from collections import deque
-from threading import Condition
 from typing import TYPE_CHECKING, Any, AsyncIterator, Callable, Deque, Iterator, Optional
 
 from .._common.loops import spawn
@@ -44,7 +44,7 @@ class ReadAhead(_ReadAhead):
 
     def __init__(self, *response: Any) -> None:
         super().__init__(*response)
-        self._changed = Condition()
+        self._changed = threading.Condition()
 
     def start(self) -> None:
         self._shared.wake_caller = self._time_out

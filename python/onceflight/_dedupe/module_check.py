@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import atexit
 import logging
+import threading
 from contextlib import suppress
-from threading import Thread
 from time import monotonic
 from typing import Dict, Tuple
 
@@ -34,7 +34,7 @@ class _ModuleRegistry(Table):
     _checks_store = False
 
 
-_checks: Dict[Tuple[str, bytes, str], Thread] = {}
+_checks: Dict[Tuple[str, bytes, str], threading.Thread] = {}
 """The checks that this process has started. They are remembered because a function that is pickled by value is
 decorated again for each task, and must be checked only once.
 """
@@ -43,7 +43,7 @@ decorated again for each task, and must be checked only once.
 def check_module(table: Table, name: str, scope: str) -> None:
     """Starts the check on a background thread. ``scope`` is the function's ``name``, prefixed with its module."""
     url = table._recipe[0]
-    thread = Thread(target=_check, args=(table, name, scope), name="onceflight-module-check", daemon=True)
+    thread = threading.Thread(target=_check, args=(table, name, scope), name="onceflight-module-check", daemon=True)
     if not table._closed and _checks.setdefault((url, table._scope, scope), thread) is thread:
         with suppress(RuntimeError):  # The process is out of threads or is shutting down.
             thread.start()
