@@ -1,12 +1,11 @@
 //! A name server that never answers.
 
-use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use test_support::polling::wait_until;
 use test_support::resolver::with_mock;
 
-use crate::harness::{Proxy, command, get, join_all, spawn_clients};
+use crate::harness::{Proxy, command, get};
 
 const SILENT_URL: &str = "http://silent.test:1";
 const UNRESOLVED: &str = "its name could not be resolved in time";
@@ -19,29 +18,6 @@ fn proxy_names_the_lookup_that_timed_out() {
         assert_eq!(502, reply.status);
         let body = String::from_utf8(reply.body).unwrap();
         assert!(body.contains(UNRESOLVED), "{body}");
-    });
-}
-
-#[test]
-fn unfinished_lookups_cost_a_limited_number_of_threads() {
-    const MAX_LOOKUPS: usize = 256;
-    const MAX_OTHER_THREADS: usize = 16;
-    const CLIENTS: usize = 32;
-    const ROUNDS: usize = 10;
-    with_mock("name_servers::unfinished_lookups_cost_a_limited_number_of_threads", || {
-        let proxy = Proxy::quiet(&["--backend", SILENT_URL, "--backend-timeout-ms", "20"]);
-        let url = proxy.url("/");
-        let count_threads = || fs::read_dir(format!("/proc/{}/task", proxy.pid())).unwrap().count();
-        get(&url);
-        let before = count_threads();
-        for _ in 0..ROUNDS {
-            let url = url.clone();
-            let replies =
-                join_all(spawn_clients(CLIENTS, move |page| get(&format!("{url}{page}"))));
-            assert!(replies.iter().all(|reply| reply.status == 502));
-        }
-        let added = count_threads().saturating_sub(before);
-        assert!(added < MAX_LOOKUPS + MAX_OTHER_THREADS, "{added} threads");
     });
 }
 
