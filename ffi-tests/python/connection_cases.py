@@ -169,3 +169,11 @@ class TestPayments:
         with Database(MYSQL) as database, FlaskShop(database.url, LOCK) as shop:
             event.listen(shop.engine, "checkout", lambda driver, *_: driver.cursor().execute("SELECT * FROM receipts"))
             assert ([shop.pay(1, "key") for _ in range(2)], shop.charges) == ([200, 200], [1])
+
+    def test_a_dead_idle_connection_in_autocommit_mode_fails_no_payment_on_mysql(self):
+        with Database(MYSQL) as database, FlaskShop(database.url, LOCK, isolation_level="AUTOCOMMIT") as shop:
+            assert shop.pay(0) == 200
+            with dedicated_connection_of(shop.engine).connect(shop.engine) as connection:
+                process = connection.scalar(text("SELECT connection_id()"))
+            database.admin.exec_driver_sql(f"KILL {process}")
+            assert (shop.pay(1), shop.charges) == (200, [0, 1])
