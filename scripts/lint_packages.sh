@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-target}/lint
 
-for package in bench examples/demo tests/fuzz tests/shuttle; do
+for package in bench examples/demo tests/fuzz tests/loom tests/shuttle; do
     manifest=$package/Cargo.toml
     cargo fmt --check --manifest-path "$manifest"
     cargo clippy --locked --manifest-path "$manifest" --all-targets --all-features -- -D warnings

@@ -10,7 +10,7 @@ use std::cell::Cell;
 
 /// The number of checks in one spin. Depending on the check, a spin takes up to about as long as
 /// one wake-up.
-const CHECKS: usize = 100;
+const CHECKS: usize = if cfg!(onceflight_shuttle) { 1 } else { 100 };
 
 /// A thread stops spinning after this many consecutive failures.
 const MAX_FAILURES: u32 = 8;
