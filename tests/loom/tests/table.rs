@@ -250,6 +250,25 @@ fn scheduled_task_times_out() {
 }
 
 #[test]
+fn task_that_was_counted_as_timed_out_gets_no_result() {
+    check(
+        |it| it,
+        |table| {
+            let lead = lead(table);
+            let request = table.request(KEY).timeout(SECOND);
+            let mut task = Task::start(request.run_async_scoped(async { 2 })).scheduled();
+            let _other_follower = table.try_begin(KEY);
+            advance(SECOND);
+            task.race(move || {
+                table.tick();
+                lead.complete(7).unwrap();
+            });
+            assert_eq!(u64::from(task.output().is_err()), table.stats().timeouts);
+        },
+    );
+}
+
+#[test]
 fn scheduled_task_restarts_its_request() {
     check_task(|table, lead| drop((table.forget(KEY), lead.take())), Ok(2));
 }
