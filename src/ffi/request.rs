@@ -96,8 +96,8 @@ const MAX_STRUCT_SIZE: usize = 4096;
 /// # Safety
 /// The type is `#[repr(C)]`, begins with a `usize`, and any bytes are a valid value.
 pub(super) unsafe trait Versioned: Copy {
-    /// The smallest accepted size. When a release first adds a field, this constant becomes the
-    /// offset of that field. The new field must not lie in the trailing padding of the old struct.
+    /// The smallest accepted size. It is the end of the last field of the struct's first release,
+    /// so it never changes. A new field must not lie in the trailing padding of the old struct.
     const MIN_SIZE: usize;
 
     fn zeroed() -> Self {

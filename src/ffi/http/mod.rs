@@ -153,7 +153,7 @@ pub struct onceflight_http_defaults {
 
 // SAFETY: the struct is `repr(C)`, begins with its size, and has only integers.
 unsafe impl Versioned for onceflight_http_defaults {
-    const MIN_SIZE: usize = size_of::<Self>();
+    const MIN_SIZE: usize = std::mem::offset_of!(Self, finish_within_ms) + size_of::<u64>();
 }
 
 /// Returns the defaults for a kind of server.
