@@ -90,7 +90,7 @@ pub struct onceflight_http_options {
     /// If 1, every response is stored and replayed, whatever its status.
     pub replay_all: u32,
     /// If 1, records are named as in earlier releases, so that old and new processes find each
-    /// other's records. docs/upgrading-0.1.0.md says which rolling upgrades need this option.
+    /// other's records. docs/upgrading-older.md says which rolling upgrades need this option.
     pub old_names: u32,
     /// The HTML template for rejections that are shown in a browser, or NULL for a plain page. Its
     /// placeholders are `{title}` (what happened), `{payment}` (whether the user has paid),
