@@ -35,6 +35,7 @@ mod notifications;
 #[cfg(all(feature = "postgres", feature = "redis"))]
 mod opening;
 mod operators;
+mod overload;
 mod refresh;
 mod regressions;
 mod round_trips;

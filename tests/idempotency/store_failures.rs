@@ -295,51 +295,6 @@ fn async_follower_gets_its_response_while_other_claims_hang() {
     });
 }
 
-/// One worker serves the queue in order, while the others hang.
-#[test]
-fn overdue_callers_are_rejected_only_after_one_has_failed() {
-    const WORKERS: usize = 16;
-    const TIMEOUT: Duration = Duration::from_secs(1);
-    // The round is repeated if a loaded machine has used up the callers' extra time.
-    for _ in 0..50 {
-        let [one] = processes(|table| table.store_timeout(LONG));
-        let begin = |key: &str, timeout| {
-            let mut begin = Box::pin(one.request(key).timeout(timeout).begin_async());
-            assert!(begin.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-            begin
-        };
-        let hung = Arc::new(Gate::default());
-        for _ in 1..WORKERS {
-            one.flaky.next(Operation::Claim, Fault::DelayRequest(Arc::clone(&hung)));
-        }
-        let last = one.flaky.hold_next(Operation::Claim);
-        let _busy = array::from_fn::<_, WORKERS, _>(|number| begin(&number.to_string(), LONG));
-        wait_until("busy workers", || one.flaky.begun(Operation::Claim) == WORKERS);
-        one.flaky.hold_next(Operation::Claim).open();
-        one.flaky.next(Operation::Claim, Fault::Fail);
-
-        let start = Instant::now();
-        let queue = [
-            begin("before", TIMEOUT),
-            begin("fails", TIMEOUT),
-            begin("after", TIMEOUT),
-            begin("longer", TIMEOUT * 2),
-            begin("zero", Duration::ZERO),
-            begin("endless", Duration::MAX),
-        ];
-        thread::sleep(TIMEOUT);
-        last.open();
-        let errors = queue.map(|begin| pollster::block_on(begin).err().map(|it| it.kind()));
-        hung.open();
-        if start.elapsed() < TIMEOUT * 3 {
-            let (failed, rejected) = (Some(ErrorKind::Store), Some(ErrorKind::Overloaded));
-            assert_eq!([None, failed, rejected, None, None, None], errors);
-            return assert_eq!(WORKERS + 5, one.flaky.begun(Operation::Claim));
-        }
-    }
-    panic!("the queue was never served in time");
-}
-
 #[test]
 fn calls_to_a_frozen_store_end_at_the_store_timeout() {
     let [one] = processes(|table| table.store_timeout(SHORT * 5));

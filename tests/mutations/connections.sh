@@ -17,9 +17,9 @@ mutate command-holds-no-connection command_keeps_a_connection src/bin/onceflight
     's/_connection: store\.hold_connection\(key\)/_connection: None/'
 
 # The pool.
-mutate timer-closes-the-held-connection batch_keeps_a_connection src/store/pool/mod.rs \
+mutate timer-closes-the-held-connection batch_keeps_a_connection src/store/pool/slots.rs \
     's/if (state\.retention\.try_remove\(&idle\.connection\))/if $1 || true/'
-mutate renewal-closes-the-held-connection leader_completes_although_the_server_refuses_connections src/store/pool/mod.rs \
+mutate renewal-closes-the-held-connection leader_completes_although_the_server_refuses_connections src/store/pool/pooled.rs \
     's/&& (self\.pool\.state\.lock\(\)\.retention\.try_remove\(connection\))/&& ($1 || true)/'
 
 # The stores.

@@ -31,6 +31,7 @@ SUITES = {
     "session": Suite(),
     "layers": Suite(),
     "connections": Suite(),
+    "overload": Suite(),
     "http": Suite("build --all-features --example", r"^FAILED \("),
     "python": Suite("build --all-features --package", r"^\d+ failed"),
     "package": Suite("build --all-features --package", r"^\d+ failed", BROKEN_MODULE),

@@ -43,6 +43,8 @@ mod harness;
 mod leader_connection;
 #[cfg(all(feature = "stores", target_os = "linux", target_env = "gnu"))]
 mod name_servers;
+#[cfg(feature = "stores")]
+mod overload;
 #[cfg(feature = "sqlite")]
 mod processes;
 #[cfg(feature = "stores")]

@@ -9,14 +9,15 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::clock;
 use crate::platform::sync::AtomicU64;
 
-/// Minimum time between warnings that all connections are in use.
-const BUSY_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Minimum time between two warnings about an overload.
+const OVERLOAD_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct StoreHealth {
     /// When the current series of failures began, or 0 if the last call succeeded.
     failing_since: AtomicU64,
-    next_busy_warning: AtomicU64,
+    /// The earliest time of the next warning about an overload.
+    next_overload_warning: AtomicU64,
 }
 
 impl StoreHealth {
@@ -33,13 +34,10 @@ impl StoreHealth {
             }
             // The store responds in these cases, so queued callers must not fail without a call.
             Err(error) if error.is_contended() || error.is_table_locked() => {}
-            // The store responds to the calls that have the connections.
-            Err(error) if error.is_unsent() => {
-                let due = self.next_busy_warning.load(Ordering::Relaxed);
-                let next = clock::from_now(BUSY_WARNING_INTERVAL);
-                if clock::passed(due) && self.next_busy_warning.swap(next, Ordering::Relaxed) == due
-                {
-                    log::warn!(target: "onceflight", "calls to the store are failing: {error}");
+            // An overload is no outage, because the store responds to the calls that reach it.
+            Err(error) if error.is_busy() => {
+                if self.take_overload_warning() {
+                    log::warn!(target: "onceflight", "this process makes more calls than its store can serve, so some fail: {error}");
                 }
             }
             Err(error) if error.kind() == ErrorKind::Store => {
@@ -58,9 +56,30 @@ impl StoreHealth {
         }
     }
 
+    /// Returns `true` at most once per [`OVERLOAD_WARNING_INTERVAL`].
+    fn take_overload_warning(&self) -> bool {
+        let due = self.next_overload_warning.load(Ordering::Relaxed);
+        let next = clock::from_now(OVERLOAD_WARNING_INTERVAL);
+        clock::passed(due) && self.next_overload_warning.swap(next, Ordering::Relaxed) == due
+    }
+
     /// Returns whether all calls have failed for at least `time`.
     pub fn is_unavailable_for(&self, time: Duration) -> bool {
         let since = self.failing_since.load(Ordering::Relaxed);
         since != 0 && clock::passed(since.saturating_add(clock::span(time)))
+    }
+}
+
+#[cfg(all(test, any(feature = "servers", feature = "sqlite")))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_store_is_available_and_logged_once() {
+        assert!(StoreHealth::default().take_overload_warning());
+        let health = StoreHealth::default();
+        health.record::<()>(&Err(Error::busy("all connections were in use")));
+        assert!(!health.is_unavailable_for(Duration::ZERO));
+        assert!(!health.take_overload_warning());
     }
 }

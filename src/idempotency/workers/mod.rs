@@ -1,4 +1,5 @@
 //! The worker threads and timers of a table, and the wake-ups of its blocking callers.
 
 pub(super) mod notify;
+mod overload;
 pub(super) mod pool;

@@ -25,6 +25,7 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use super::overload::Overload;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, NEVER, Nanos, Timestamp};
 use crate::platform::signals::{self, catch_panic};
@@ -139,9 +140,8 @@ struct State {
     last_timer_id: u64,
     /// The number of unfinished jobs in the `Settle` lane.
     pending_settles: usize,
-    /// The longest timeout that has proved too short for the current backlog of the `Claim` lane,
-    /// and when that record expires.
-    overload: (Duration, Timestamp),
+    /// What is known about the current backlog of the `Claim` lane.
+    overload: Overload,
     /// The serial numbers of the worker threads.
     workers: Vec<u32>,
     idle: usize,
@@ -170,9 +170,6 @@ struct Job(Option<u64>, Task);
 
 /// How long an idle worker waits before it exits.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long an overload is remembered. A fixed number of tasks can keep up a harmless backlog forever.
-const OVERLOAD_MEMORY: Duration = Duration::from_secs(30);
 
 /// The longest single wait of the timer thread. Timed waits don't advance while the machine sleeps,
 /// so this limit bounds how late a timer fires after the machine wakes.
@@ -213,16 +210,12 @@ impl WorkerPool {
     /// Records that a caller with this timeout has run out of time behind the `Claim` lane's
     /// backlog. The record ends with that backlog.
     pub fn record_overload(&self, timeout: Duration) {
-        let mut state = self.0.state.lock();
-        if timeout >= state.overload.0 || clock::passed(state.overload.1) {
-            state.overload = (timeout, clock::from_now(OVERLOAD_MEMORY));
-        }
+        self.0.state.lock().overload.record(timeout, clock::now());
     }
 
-    /// Returns whether this timeout, or a longer one, is recorded. A zero timeout has no deadline.
+    /// Returns whether an overdue caller with this timeout is rejected.
     pub fn is_overloaded_for(&self, timeout: Duration) -> bool {
-        let (longest, until) = self.0.state.lock().overload;
-        !timeout.is_zero() && timeout <= longest && !clock::passed(until)
+        self.0.state.lock().overload.rejects(timeout, clock::now())
     }
 
     /// Blocks until a lane has no queued or running job.
@@ -359,7 +352,7 @@ impl State {
         self.pending_settles += usize::from(lane == Lane::Settle);
         let queue = self.lanes.entry(lane).or_default();
         if lane == Lane::Claim && queue.busy + queue.waiting.len() < lane.max_concurrency() {
-            self.overload = (Duration::ZERO, 0);
+            self.overload = Overload::default();
         }
         queue.waiting.push_back(job);
     }
@@ -516,5 +509,20 @@ mod tests {
             assert_eq!(pool.0.state.lock().live_threads, 2);
         }
         pool.close();
+    }
+
+    #[test]
+    fn overload_ends_with_the_backlog_of_claims() {
+        let (timeout, now) = (Duration::from_secs(5), 1);
+        let mut state = State::default();
+        let push_claim = |state: &mut State| state.push(Lane::Claim, Job(None, Box::new(|| ())));
+        for _ in 0..Lane::Claim.max_concurrency() {
+            state.overload.record(timeout, now);
+            push_claim(&mut state);
+            assert!(!state.overload.rejects(timeout, now));
+        }
+        state.overload.record(timeout, now);
+        push_claim(&mut state);
+        assert!(state.overload.rejects(timeout, now));
     }
 }

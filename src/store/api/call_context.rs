@@ -4,23 +4,29 @@
 //! wrap one of ours. A call stays on its thread, so the values are kept in thread-locals.
 
 use std::cell::Cell;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::platform::clock::{Nanos, Timestamp};
+use crate::platform::clock::{self, Nanos, Timestamp};
 
 /// How long a call on a reused connection waits for data, unless its store allows more. A request
 /// that fails sooner has lost its connection.
 pub(in crate::store) const REUSED_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The extra time for a call that has spent its own in the queue of an overloaded store.
+pub(in crate::store) const GRACE_PERIOD: Duration = Duration::from_secs(2);
+
 thread_local! {
     static PRIORITY: Cell<Priority> = const { Cell::new(Priority::Ordinary) };
     static TRACE: Cell<Trace> = const { Cell::new(Trace::EMPTY) };
+    /// The deadline of the latest call that has got a connection. A deadline identifies its call.
+    static BEGUN: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// What a connection pool has observed during a store call.
 #[derive(Clone, Copy)]
 pub(crate) struct Trace {
-    /// How long the call waited for its first connection. It sent nothing during that time.
+    /// How long the call waited for its first connection. It sent nothing during that time. This
+    /// is `None` if the call has sent no request that could have had an effect.
     pub queued_for: Option<Nanos>,
     /// Whether the pool stopped waiting for the reply to a request. A slow server may have applied
     /// that request.
@@ -43,19 +49,45 @@ pub(in crate::store) fn record_queue_time(time: Nanos) {
     TRACE.set(Trace { queued_for: trace.queued_for.or(Some(time)), ..trace });
 }
 
+/// Records that the call's only write has never left its queue.
+#[cfg(feature = "sqlite")]
+pub(in crate::store) fn record_unsent() {
+    TRACE.set(Trace { queued_for: None, ..TRACE.get() });
+}
+
 pub(in crate::store) fn record_timeout() {
     TRACE.set(Trace { has_timed_out: true, ..TRACE.get() });
+}
+
+/// Records that the call with this deadline has got a connection.
+pub(in crate::store) fn record_begun(deadline: Instant) {
+    BEGUN.set(Some(deadline));
+}
+
+/// Returns whether the call with this deadline has had a connection before.
+pub(in crate::store) fn has_begun(deadline: Instant) -> bool {
+    BEGUN.get() == Some(deadline)
+}
+
+/// Returns whether a store that last responded at this time counts as busy, rather than silent.
+pub(in crate::store) fn is_recent(responded_at: Timestamp) -> bool {
+    responded_at != 0 && !clock::passed(responded_at + clock::span(GRACE_PERIOD))
 }
 
 /// Whether a call may overtake others that wait for a connection, because a lease runs meanwhile.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Priority {
     Ordinary,
-    /// The call ends a lead, and is ordinary until the time `due`.
+    /// The call ends a lead or finishes a claim, and is ordinary until the time `due`.
     Settlement {
         due: Timestamp,
     },
     Renewal,
+}
+
+impl Priority {
+    /// The priority of a settlement that has no time to wait behind other calls.
+    pub const URGENT: Self = Self::Settlement { due: 0 };
 }
 
 pub(crate) fn with_priority<T>(priority: Priority, call: impl FnOnce() -> T) -> T {

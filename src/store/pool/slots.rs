@@ -1,0 +1,313 @@
+//! The state of a pool: its slots, its idle connections, and the calls that wait.
+//!
+//! The pool has `max` slots, and a caller needs a slot to use a connection. Each slot is in one of
+//! the following states. Suspension and time slices are described under "Full servers" below.
+//!
+//! | State | Entered |
+//! |-|-|
+//! | Free | Initially, or when returned while no caller waits |
+//! | Taken, with an idle or a new connection | By `get` |
+//! | Handed to the next waiter | When returned while a caller waits |
+//! | Suspended until the first waiter retries it | When the server is full or a time slice ends |
+//!
+//! # Invariants
+//!
+//! - Free, taken and suspended slots add up to `max`.
+//! - A connection is idle only if its slot is free or has just been handed to a waiter.
+//! - No slot is free while a caller waits, so new callers cannot bypass the queue.
+//! - A waiter that another thread removed from the queue has been handed a slot.
+//! - Connections are never opened or closed under the lock.
+//! - [`Retention`] is told of every connection that joins or leaves the pool.
+//!
+//! Lock order: the pool's lock is taken before the timer's.
+//!
+//! # Overload
+//!
+//! In a lasting overload, every call gets its slot just before its deadline. If it then timed out,
+//! it would close the connection, and no call would succeed. Two rules prevent that, and neither
+//! has an effect while all calls are in time:
+//!
+//! - A call that is handed an open connection gets the [`GRACE_PERIOD`] for its request. A slot
+//!   without a connection extends no deadline, because the server may be silent.
+//! - A call that [must finish](super::waiters) waits beyond its deadline for the same period, if
+//!   the server responds to other calls.
+//!
+//! The period is never longer than the time that the call had left when it began to wait.
+//!
+//! # Full servers
+//!
+//! A server is *full* if it has reached its connection limit. That is not an error, because callers
+//! can share the connections that are already open. The pool *suspends* the slots that have no
+//! connection, and the first waiter tries to connect again after a delay.
+//!
+//! Other processes need connections too. If a server is nearly full, a new connection is therefore
+//! kept only for a short *time slice* and is then closed. All processes thus take turns with the
+//! server's few remaining connections. A process with a running lead keeps one; see [`Retention`].
+//!
+//! While the server is full, the timeout of every waiting caller restarts whenever a connection is
+//! handed to a waiter. A long queue therefore causes no timeouts as long as it advances.
+
+use std::mem;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use super::backoff::{Backoff, with_jitter};
+use super::retention::{CONTENDED_IDLE, RECHECK_INTERVAL, Retention, is_retainable};
+use super::waiters::Waiters;
+use super::{Poolable, extend, extended, is_scarce};
+use crate::error::Error;
+use crate::platform::clock::{self, NEVER, Timestamp, from_now};
+use crate::platform::sync::{Mutex, MutexGuard};
+use crate::platform::timer::{Timer, TimerEvent, TimerHandler, TimerKind};
+use crate::store::api::call_context::{self, GRACE_PERIOD};
+
+/// Minimum length of a time slice. A slice also lasts at least four times as long as it took to
+/// open the connection.
+const MIN_TIME_SLICE: Duration = Duration::from_millis(250);
+
+/// Delay before the pool tries again to connect to a full server. If the pool has no connection at
+/// all, its [`Backoff`] determines the delay instead.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+pub(super) struct Slots<C> {
+    pub max: usize,
+    pub free: usize,
+    pub suspended: usize,
+    /// When the first waiter may retry a suspended slot.
+    pub retry_at: Timestamp,
+    /// The error of a full server, and the time until which the server is considered full.
+    full_error: Option<(Error, Timestamp)>,
+    /// When a waiter last got a connection while slots were suspended.
+    queue_advanced_at: Timestamp,
+    /// When a call last returned an open connection, which shows that the server responds.
+    pub responded_at: Timestamp,
+    pub backoff: Backoff,
+    /// Whether the latest login had to wait for another process to close a connection.
+    pub is_contended: bool,
+    pub retention: Retention,
+    /// Idle connections, ordered by expiry. The last one is reused first, so the surplus
+    /// connections from a burst stay at the front and expire.
+    pub idle: Vec<Idle<C>>,
+    pub waiters: Waiters,
+    timer: Arc<Timer>,
+    /// A reference to the mutex that contains this state. The timer uses it to call back.
+    this: Weak<dyn TimerHandler>,
+    /// When the timer fires next. This time is never later than the expiry of the first idle
+    /// connection. It can be earlier if the timer was set for a connection that a caller has since
+    /// taken.
+    pub timer_at: Timestamp,
+}
+
+pub(super) struct Idle<C> {
+    pub connection: C,
+    /// When the connection is closed.
+    pub until: Timestamp,
+    /// The end of the connection's time slice, or `NEVER`.
+    pub slice_ends: Timestamp,
+}
+
+impl<C: Poolable> Slots<C> {
+    pub fn new(max: usize) -> Arc<Mutex<Self>> {
+        Arc::new_cyclic(|this: &Weak<Mutex<Self>>| {
+            Mutex::new(Self {
+                max: max.max(1),
+                free: max.max(1),
+                suspended: 0,
+                retry_at: 0,
+                full_error: None,
+                queue_advanced_at: 0,
+                responded_at: 0,
+                backoff: Backoff::default(),
+                is_contended: false,
+                retention: Retention::default(),
+                idle: Vec::new(),
+                waiters: Waiters::default(),
+                timer: Timer::shared(TimerKind::Reaping),
+                this: Weak::<Mutex<Self>>::clone(this),
+                timer_at: NEVER,
+            })
+        })
+    }
+
+    /// Sets the number of slots. None of them may be in use.
+    pub fn set_max(&mut self, max: usize) {
+        (self.max, self.free, self.suspended) = (max.max(1), max.max(1), 0);
+    }
+
+    /// Waits for a slot, and takes an idle connection if there is one. A caller whose slot was just
+    /// suspended sets `has_waited` to rejoin the queue at the front.
+    pub fn acquire(
+        mut state: MutexGuard<'_, Self>,
+        deadline: Instant,
+        has_waited: bool,
+    ) -> Result<Option<Idle<C>>, Error> {
+        if state.free > 0 {
+            state.free -= 1;
+            call_context::record_queue_time(0);
+            return Ok(state.idle.pop());
+        }
+        let waiter = state.waiters.join(deadline, has_waited);
+        let deadline = extended(deadline);
+        let start = clock::now();
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let grace_period = timeout.min(GRACE_PERIOD);
+        let mut max_wait = timeout;
+        let mut may_wait_longer = waiter.must_finish();
+        while let Some(index) = state.waiters.position(&waiter) {
+            let until = start.max(state.queue_advanced_at).saturating_add(clock::span(max_wait));
+            let retry_at = if index == 0 && state.suspended > 0 { state.retry_at } else { NEVER };
+            if clock::passed(until) {
+                if mem::take(&mut may_wait_longer) && state.has_responded_since(start) {
+                    max_wait += grace_period;
+                    continue;
+                }
+                state.waiters.remove(index);
+                state.wake_first();
+                return Err(state.timeout_error(start));
+            } else if clock::passed(retry_at) {
+                (state.suspended, state.retry_at) = (state.suspended - 1, from_now(RETRY_DELAY));
+                state.waiters.remove(index);
+            } else {
+                state = waiter.condvar.wait(state, until.min(retry_at));
+            }
+        }
+        state.wake_first();
+        call_context::record_queue_time(clock::now() - start);
+        let idle = state.idle.pop();
+        if state.queue_advanced_at > start {
+            extend(deadline, Instant::now() + timeout);
+        } else if idle.is_some() && Instant::now() + grace_period > deadline {
+            extend(deadline, Instant::now() + grace_period);
+        }
+        Ok(idle)
+    }
+
+    /// Returns a slot, together with its connection if that is still open.
+    pub fn release(&mut self, idle: Option<Idle<C>>) {
+        let must_connect = idle.is_none();
+        if let Some(mut idle) = idle {
+            self.responded_at = clock::now();
+            // Some servers, such as connection poolers, do not report their spare capacity. A
+            // recently rejected connection is then the only sign that the server is full, so the
+            // time slice starts here.
+            let is_full = self.full_error.as_ref().is_some_and(|(_, until)| !clock::passed(*until));
+            if is_full && idle.connection.spare_capacity().is_none() {
+                idle.slice_ends = idle.slice_ends.min(from_now(MIN_TIME_SLICE));
+            }
+            if self.is_contended && !is_retainable(&idle.connection) {
+                idle.until = idle.until.min(from_now(CONTENDED_IDLE));
+            }
+            let is_retained = clock::passed(idle.slice_ends);
+            idle.until = idle.until.min(if is_retained {
+                from_now(RECHECK_INTERVAL)
+            } else {
+                idle.slice_ends
+            });
+            self.insert_idle(idle);
+            self.schedule_expiry();
+            if self.suspended > 0 && !self.waiters.is_empty() {
+                self.queue_advanced_at = clock::now();
+            }
+        }
+        match self.waiters.pop_next(must_connect) {
+            Some(next) => next.condvar.notify_one(),
+            None => self.free += 1,
+        }
+    }
+
+    /// Records a new connection whose login took `login_time`, and returns the end of its time slice.
+    pub fn on_connected(&mut self, connection: &C, login_time: Duration) -> Timestamp {
+        self.retention.add(connection);
+        self.is_contended = self.backoff.reset();
+        if is_scarce(connection) {
+            return from_now(MIN_TIME_SLICE.max(4 * login_time));
+        }
+        // The server may accept another connection, so a waiter retries now.
+        self.retry_at = 0;
+        self.wake_first();
+        NEVER
+    }
+
+    /// Suspends the slot of a caller whose login the server has rejected with `error`, because it
+    /// is full.
+    pub fn on_full(&mut self, error: Error) {
+        self.full_error = Some((error, from_now(RETRY_DELAY)));
+        self.suspend();
+        if self.suspended == self.max {
+            self.backoff.record_refusal(clock::now());
+        }
+    }
+
+    /// Returns whether the server has responded after `start`, and has not been silent since.
+    fn has_responded_since(&self, start: Timestamp) -> bool {
+        self.responded_at > start && call_context::is_recent(self.responded_at)
+    }
+
+    /// Returns the error of a call that has waited for a slot from `start` until its deadline.
+    fn timeout_error(&self, start: Timestamp) -> Error {
+        match &self.full_error {
+            Some((error, _)) if self.suspended > 0 => error.clone(),
+            _ if self.has_responded_since(start) => Error::busy(
+                "all connections to the store were in use until the deadline; raise ?max_connections= in its URL, or the timeout",
+            ),
+            _ => Error::store(
+                "the store did not respond in time to earlier calls, which held all connections; check whether it is running, or overloaded",
+            ),
+        }
+    }
+
+    /// Schedules the timer for the expiry of the first idle connection.
+    fn schedule_expiry(&mut self) {
+        if let Some(first) = self.idle.first().filter(|first| first.until < self.timer_at) {
+            self.timer.set(first.until, Weak::clone(&self.this), TimerEvent::Expiry);
+            self.timer_at = first.until;
+        }
+    }
+
+    pub fn insert_idle(&mut self, idle: Idle<C>) {
+        let index = self.idle.partition_point(|other| other.until <= idle.until);
+        self.idle.insert(index, idle);
+    }
+
+    /// Suspends one taken slot, and all free slots that have no idle connection.
+    pub fn suspend(&mut self) {
+        let empty = self.free.saturating_sub(self.idle.len());
+        self.free -= empty;
+        self.suspended += empty + 1;
+        let short_delay = with_jitter(self.backoff.delay(self.retention.is_held()));
+        self.retry_at =
+            from_now(if self.suspended == self.max { short_delay } else { RETRY_DELAY });
+        self.wake_first();
+    }
+
+    /// Wakes the first waiter, which is responsible for retrying suspended slots.
+    fn wake_first(&self) {
+        if let Some(first) = self.waiters.front().filter(|_| self.suspended > 0) {
+            first.condvar.notify_one();
+        }
+    }
+}
+
+impl<C: Poolable> TimerHandler for Mutex<Slots<C>> {
+    /// Closes the idle connections that have expired, except for a retained one.
+    fn fire(&self, _: TimerEvent) {
+        let mut state = self.lock();
+        let now = clock::now();
+        let mut closing = Vec::new();
+        for idle in mem::take(&mut state.idle) {
+            if idle.until > now {
+                state.insert_idle(idle);
+            } else if state.retention.try_remove(&idle.connection) {
+                closing.push(idle);
+            } else {
+                state.insert_idle(Idle { until: from_now(RECHECK_INTERVAL), ..idle });
+            }
+        }
+        if state.timer_at <= now {
+            state.timer_at = NEVER;
+        }
+        state.schedule_expiry();
+        drop(state);
+        drop(closing);
+    }
+}

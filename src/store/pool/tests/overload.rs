@@ -1,0 +1,138 @@
+//! Calls that reach their deadline in the queue.
+
+use super::*;
+use crate::store::api::call_context::GRACE_PERIOD;
+use crate::store::pool::waiters::Waiters;
+
+/// The timeout of a call that is meant to run out of time.
+const SHORT: Duration = Duration::from_millis(100);
+const LATE_SETTLEMENT: Priority = Priority::Settlement { due: NEVER };
+
+/// Makes the pool's server look as if it kept responding to other calls.
+fn keep_responding(pool: &Pool<usize>) {
+    pool.state.lock().responded_at = from_now(Duration::from_secs(3600));
+}
+
+/// Returns whether the deadline of a late call is extended when `end` gives it the pool's only slot.
+#[cfg(feature = "servers")]
+fn is_late_call_extended(end: impl Fn(Pooled<'_, usize>)) -> bool {
+    // On a loaded machine, the call can time out before it gets the slot.
+    let attempt = || {
+        let pool = numbered(1);
+        let held = pool.get(test_deadline()).unwrap();
+        thread::scope(|scope| {
+            let late = scope.spawn(|| {
+                let deadline = Instant::now() + GRACE_PERIOD;
+                pool.get(deadline).map(|_connection| extended(deadline) > deadline)
+            });
+            while pool.state.lock().waiters.is_empty() && !late.is_finished() {
+                thread::yield_now();
+            }
+            end(held);
+            late.join().unwrap().ok()
+        })
+    };
+    (0..50).find_map(|_| attempt()).expect("the call should get the slot")
+}
+
+#[cfg(feature = "servers")]
+#[test]
+fn open_connection_extends_the_deadline_of_a_late_call() {
+    assert!(is_late_call_extended(|held| drop(held)));
+}
+
+#[cfg(feature = "servers")]
+#[test]
+fn slot_without_a_connection_extends_no_deadline() {
+    assert!(!is_late_call_extended(|held| held.discard()));
+}
+
+#[test]
+fn slot_without_a_connection_goes_to_a_call_with_time_to_connect() {
+    let mut waiters = Waiters::default();
+    let join = |seconds| waiters.join(Instant::now() + Duration::from_secs(seconds), false);
+    let queue = [0, 0, 3600, 7200, 10_800].map(join);
+    for (must_connect, index) in [(false, 0), (true, 4), (false, 1), (true, 2)] {
+        assert!(Arc::ptr_eq(&waiters.pop_next(must_connect).unwrap(), &queue[index]));
+    }
+}
+
+/// Returns whether a call with this priority and deadline overtakes an ordinary call.
+fn overtakes(priority: Priority, deadline: Instant) -> bool {
+    let mut waiters = Waiters::default();
+    waiters.join(test_deadline() + SHORT, false);
+    let second = call_context::with_priority(priority, || waiters.join(deadline, false));
+    Arc::ptr_eq(&waiters.pop_next(false).unwrap(), &second)
+}
+
+#[test]
+fn settlement_is_due_at_its_deadline() {
+    assert!(!overtakes(LATE_SETTLEMENT, test_deadline()));
+    assert!(overtakes(LATE_SETTLEMENT, Instant::now()));
+}
+
+#[test]
+fn call_that_has_made_a_request_is_due_at_its_deadline() {
+    let pool = numbered(1);
+    let passed = Instant::now();
+    assert!(!overtakes(Priority::Ordinary, passed));
+    for (deadline, is_due) in [(passed, true), (test_deadline(), false)] {
+        drop(pool.get(deadline).unwrap());
+        assert_eq!(overtakes(Priority::Ordinary, deadline), is_due);
+    }
+}
+
+/// Returns whether a call that gets no slot ever waits for less than one and a half timeouts. A
+/// loaded machine can only lengthen a wait.
+fn ends_at_its_deadline(pool: &Pool<usize>, priority: Priority) -> bool {
+    let _held = pool.get(test_deadline()).unwrap();
+    (0..10).any(|_| {
+        let start = Instant::now();
+        assert!(call_context::with_priority(priority, || pool.get(start + SHORT)).is_err());
+        start.elapsed() < SHORT * 3 / 2
+    })
+}
+
+#[test]
+fn only_a_call_that_must_finish_waits_beyond_its_deadline() {
+    let pool = numbered(1);
+    keep_responding(&pool);
+    assert!(!ends_at_its_deadline(&pool, LATE_SETTLEMENT));
+    keep_responding(&pool);
+    assert!(ends_at_its_deadline(&pool, Priority::Ordinary));
+}
+
+#[test]
+fn no_call_waits_longer_for_a_silent_server() {
+    assert!(ends_at_its_deadline(&numbered(1), LATE_SETTLEMENT));
+}
+
+#[test]
+fn error_distinguishes_a_busy_pool_from_a_silent_server() {
+    let pool = numbered(1);
+    drop(pool.get(test_deadline()).unwrap());
+    let _held = pool.get(test_deadline()).unwrap();
+    let silent = pool.get(Instant::now()).err().unwrap();
+    assert!(!silent.is_busy() && silent.to_string().contains("did not respond"), "{silent}");
+
+    keep_responding(&pool);
+    let busy = pool.get(Instant::now()).err().unwrap();
+    assert!(busy.is_busy() && busy.to_string().contains("max_connections"), "{busy}");
+}
+
+#[test]
+fn server_that_falls_silent_during_a_wait_is_not_busy() {
+    let pool = numbered(1);
+    let _held = pool.get(test_deadline()).unwrap();
+    let error = thread::scope(|scope| {
+        let waiting = scope.spawn(|| pool.get(Instant::now() + GRACE_PERIOD * 3 / 2).err());
+        let start = clock::now();
+        while pool.state.lock().waiters.is_empty() && !waiting.is_finished() {
+            thread::yield_now();
+        }
+        // A later response than this would still be recent at the deadline.
+        pool.state.lock().responded_at = start + clock::span(GRACE_PERIOD / 4);
+        waiting.join().unwrap().unwrap()
+    });
+    assert!(!error.is_busy(), "{error}");
+}

@@ -1,0 +1,62 @@
+//! Async callers that queue for the table's workers. `tests/busy` has lasting overloads.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+use std::time::{Duration, Instant};
+use std::{array, thread};
+
+use onceflight::ErrorKind;
+
+use crate::flaky::Gate;
+use crate::support::*;
+
+/// The number of claims that a table makes at a time for async callers.
+const WORKERS: usize = 16;
+
+/// Polls a `begin` once, so that it joins the queue.
+fn queued<F: Future>(begin: F) -> Pin<Box<F>> {
+    let mut begin = Box::pin(begin);
+    assert!(begin.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    begin
+}
+
+/// One worker serves the queue in order, while the others hang.
+#[test]
+fn overdue_callers_are_rejected_only_after_one_has_failed() {
+    const TIMEOUT: Duration = Duration::from_secs(1);
+    // The round is repeated if a loaded machine has used up the period of rejections.
+    for _ in 0..50 {
+        let [one] = processes(|table| table.store_timeout(LONG));
+        let begin = |key: &str, timeout| queued(one.request(key).timeout(timeout).begin_async());
+        let hung = Arc::new(Gate::default());
+        for _ in 1..WORKERS {
+            one.flaky.next(Operation::Claim, Fault::DelayRequest(Arc::clone(&hung)));
+        }
+        let last = one.flaky.hold_next(Operation::Claim);
+        let _busy = array::from_fn::<_, WORKERS, _>(|number| begin(&number.to_string(), LONG));
+        wait_until("busy workers", || one.flaky.begun(Operation::Claim) == WORKERS);
+        one.flaky.hold_next(Operation::Claim).open();
+        one.flaky.next(Operation::Claim, Fault::Fail);
+
+        let start = Instant::now();
+        let queue = [
+            begin("before", TIMEOUT),
+            begin("fails", TIMEOUT),
+            begin("after", TIMEOUT),
+            begin("longer", TIMEOUT * 2),
+            begin("zero", Duration::ZERO),
+            begin("endless", Duration::MAX),
+        ];
+        thread::sleep(TIMEOUT);
+        last.open();
+        let errors = queue.map(|begin| pollster::block_on(begin).err().map(|error| error.kind()));
+        hung.open();
+        if start.elapsed() < TIMEOUT * 2 {
+            let (failed, rejected) = (Some(ErrorKind::Store), Some(ErrorKind::Overloaded));
+            assert_eq!([None, failed, rejected, None, None, None], errors);
+            return assert_eq!(WORKERS + 5, one.flaky.begun(Operation::Claim));
+        }
+    }
+    panic!("the queue was never served in time");
+}

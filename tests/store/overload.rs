@@ -1,0 +1,247 @@
+//! Calls behind a long queue for the connection to a healthy server. `tests/busy` has lasting
+//! overloads.
+
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use onceflight::asynchronous::StoreBegin;
+use onceflight::idempotency::Builder;
+use onceflight::store::{
+    self, Claim, Claimed, Held, MemoryStore, News, Record, RecordId, RecordKey, Release, Response,
+    Settled, Store, Token,
+};
+use onceflight::{Error, IdempotencyTable, Role};
+use test_support::polled::Task;
+use test_support::polling::wait_until;
+use test_support::proxy::Proxy;
+use test_support::servers::Servers;
+
+use crate::flaky::{Fault, Flaky, Operation};
+use crate::harness::{Client, LONG, MAX_WAIT, claim, soon};
+use crate::redis_servers::cluster;
+
+/// The number of threads in the queue.
+const READERS: u64 = 30;
+const ROUND_TRIP: Duration = Duration::from_millis(30);
+/// A timeout that ends in the queue.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(150);
+/// The number of attempts at a result that a loaded machine can spoil.
+const ATTEMPTS: usize = 10;
+
+/// A store with one connection to a distant Redis.
+struct Distant {
+    store: Arc<dyn Store>,
+    proxy: Proxy,
+    _servers: Servers,
+}
+
+impl Distant {
+    fn new() -> Self {
+        let servers = Servers::start("redis", &[]);
+        let (mut proxies, url) = Proxy::for_url(&servers.url);
+        let store = store::open(&format!("{url}?max_connections=1")).unwrap();
+        // The first calls load the scripts.
+        let table = options().over(Arc::clone(&store)).unwrap();
+        table.run("warm-up", || Response::new(200, b"")).unwrap();
+        table.look_up("warm-up").unwrap();
+        let proxy = proxies.remove(0);
+        proxy.delay_replies(ROUND_TRIP);
+        Self { store, proxy, _servers: servers }
+    }
+}
+
+fn options() -> Builder {
+    IdempotencyTable::builder().lease(LONG).store_timeout(MAX_WAIT)
+}
+
+fn page() -> RecordKey {
+    RecordKey::new("scope", "page").unwrap()
+}
+
+fn is_busy(error: &Error) -> bool {
+    error.to_string().contains("all connections to the store were in use")
+}
+
+/// Runs `check` while threads keep reading the page. Its argument counts their reads, and the final
+/// count is returned.
+fn with_readers(store: &dyn Store, check: impl FnOnce(&dyn Fn() -> u64)) -> u64 {
+    let reads = AtomicUsize::new(0);
+    let count = || reads.load(Ordering::Relaxed) as u64;
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        for _ in 0..READERS {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    store.read(&page(), soon()).unwrap();
+                    reads.fetch_add(1, Ordering::Relaxed);
+                }
+            });
+        }
+        wait_until("a full queue", || count() >= READERS / 3);
+        let result = panic::catch_unwind(AssertUnwindSafe(|| check(&count)));
+        is_over.store(true, Ordering::Relaxed);
+        result.unwrap_or_else(|payload| panic::resume_unwind(payload));
+    });
+    count()
+}
+
+#[test]
+fn claim_that_was_never_sent_is_not_released() {
+    const CLAIMS: u64 = 10;
+    let distant = Distant::new();
+    let before = distant.proxy.messages_received();
+    let reads = with_readers(&*distant.store, |_| {
+        let table = options().store_timeout(SHORT_TIMEOUT).over(distant.store.clone()).unwrap();
+        for number in 0..CLAIMS {
+            assert!(table.begin(number.to_string()).is_err());
+        }
+    });
+    // Each release would make three requests.
+    let other_requests = distant.proxy.messages_received() - before - reads;
+    assert!(other_requests < CLAIMS, "{other_requests} requests");
+}
+
+/// Keeps its records in `primary`, and then also claims each key in `secondary`.
+#[derive(Debug)]
+struct Mirrored {
+    primary: Arc<Flaky>,
+    secondary: Arc<dyn Store>,
+}
+
+macro_rules! forward_to_primary {
+    ($(fn $method:ident($($name:ident: $type:ty),*) -> $output:ty;)*) => {$(
+        fn $method(&self, $($name: $type,)* deadline: Instant) -> Result<$output, Error> {
+            self.primary.$method($($name,)* deadline)
+        }
+    )*};
+}
+
+impl Store for Mirrored {
+    fn claim(&self, key: &RecordKey, claim: &Claim<'_>, at: Instant) -> Result<Claimed, Error> {
+        let claimed = self.primary.claim(key, claim, at)?;
+        self.secondary.claim(key, claim, at).map(|_| claimed)
+    }
+
+    forward_to_primary! {
+        fn renew(key: &RecordKey, held: Held, lease: Option<Duration>) -> Settled;
+        fn checkpoint(key: &RecordKey, held: Held, data: &[u8]) -> Settled;
+        fn complete(key: &RecordKey, held: Held, response: &Response, ttl: Duration) -> Settled;
+        fn release(key: &RecordKey, held: Held, release: Release) -> Settled;
+        fn withdraw(key: &RecordKey, token: Token) -> ();
+        fn forget(key: &RecordKey) -> bool;
+        fn read(key: &RecordKey) -> Option<Record>;
+        fn list(scope: &[u8], after: Option<RecordId>, max: usize) -> Vec<Record>;
+        fn evict(key: &RecordKey) -> bool;
+        fn purge(max: usize) -> usize;
+        fn listen() -> Box<dyn News>;
+    }
+}
+
+#[test]
+fn custom_store_that_has_claimed_elsewhere_gets_a_release() {
+    let distant = Distant::new();
+    let memory = MemoryStore::new();
+    let primary = Flaky::over(&memory);
+    let mirrored = Mirrored { primary: Arc::clone(&primary), secondary: distant.store.clone() };
+    let table = options().at_most_once().store_timeout(SHORT_TIMEOUT);
+    let table = table.over(Arc::new(mirrored)).unwrap();
+    with_readers(&*distant.store, |_| assert!(table.begin("order").is_err()));
+    assert_eq!(primary.ended(Operation::Claim), 1);
+
+    let other = options().at_most_once().over(Arc::new(memory)).unwrap();
+    let retry = other.request("order").timeout(MAX_WAIT).run(|| Response::new(201, b""));
+    assert_eq!(retry.unwrap().role, Role::Led);
+}
+
+#[test]
+fn release_of_a_lost_claim_overtakes_other_calls() {
+    let distant = Distant::new();
+    let flaky = Flaky::wrap(distant.store.clone());
+    let table = options().at_most_once().over(flaky.clone()).unwrap();
+    with_readers(&*distant.store, |reads| {
+        let overtakes = |attempt: usize| {
+            flaky.next(Operation::Claim, Fault::LoseReply);
+            assert!(table.begin(attempt.to_string()).is_err());
+            let before = reads();
+            flaky.wait_ended(Operation::Release, attempt + 1);
+            reads() - before < READERS
+        };
+        assert!((0..ATTEMPTS).any(overtakes));
+    });
+}
+
+/// A request with a UUID claims a second record before its lease gets heartbeats.
+#[cfg(feature = "http")]
+#[test]
+fn granted_request_overtakes_other_calls_before_its_lease_expires() {
+    let distant = Distant::new();
+    let flaky = Flaky::wrap(distant.store.clone());
+    let table = options().lease(SHORT_TIMEOUT).heartbeat(false).over(flaky.clone()).unwrap();
+    let server = onceflight::http::Idempotency::builder().over(table);
+    with_readers(&*distant.store, |reads| {
+        let overtakes = |attempt| {
+            let request = http::Request::post("/pay")
+                .header("idempotency-key", format!("00000000-0000-4000-8000-{attempt:012}"))
+                .header("authorization", "Bearer customer");
+            let order = server.identify(&request.body("").unwrap()).unwrap().unwrap();
+            let (claims, before) = (flaky.ended(Operation::Claim), reads());
+            let _begun = server.begin(&order).unwrap();
+            assert_eq!(flaky.ended(Operation::Claim), claims + 2);
+            // Only the first claim waits for the whole queue.
+            reads() - before < READERS * 3 / 2
+        };
+        assert!((0..ATTEMPTS).any(overtakes));
+    });
+}
+
+#[test]
+fn busy_node_of_a_cluster_is_not_suspected_of_a_failover() {
+    const PAGE_SIZE: usize = 4 << 20;
+    const TIMEOUT: Duration = Duration::from_millis(30);
+    let (members, url) = cluster(3, 0);
+    let client = Client(store::open(&format!("{url}?max_connections=1")).unwrap());
+    let held = client.lead(&page(), &claim()).held;
+    assert_eq!(client.complete(&page(), held, &vec![0; PAGE_SIZE], LONG), Settled::Done);
+    // A call refreshes the slot map if its node is suspected.
+    let statistics_after_a_call = || {
+        client.read(&page());
+        let statistics = members.iter().map(|member| member.query::<String>("INFO commandstats"));
+        let statistics = statistics.collect::<String>();
+        let lines = statistics.lines().filter(|line| line.starts_with("cmdstat_cluster"));
+        lines.collect::<String>()
+    };
+    with_readers(&*client.0, |_| {
+        let is_refreshed = (0..ATTEMPTS).find_map(|_| {
+            let before = statistics_after_a_call();
+            client.0.read(&page(), Instant::now() + TIMEOUT).err().filter(is_busy)?;
+            Some(statistics_after_a_call() != before)
+        });
+        assert_eq!(is_refreshed, Some(false));
+    });
+}
+
+/// Memcached's followers poll more often than a distant server can answer.
+#[test]
+fn polling_followers_leave_workers_for_new_keys() {
+    const FOLLOWERS: usize = 20;
+    let servers = Servers::start("memcached", &[]);
+    let (proxies, url) = Proxy::for_url(&servers.url);
+    let leader = options().open(&servers.url).unwrap();
+    let table = options().open(&url).unwrap();
+    for proxy in &proxies {
+        proxy.delay_replies(ROUND_TRIP);
+    }
+    let keys = || (0..FOLLOWERS).map(|number| number.to_string());
+    let _leads: Vec<_> = keys().map(|key| leader.begin(key).unwrap()).collect();
+    let follow = |key| Task::waiting(table.request(&key).timeout(LONG).begin_async());
+    let _followers: Vec<_> = keys().map(follow).collect();
+
+    let requests = || proxies.iter().map(Proxy::messages_received).sum::<u64>();
+    let before = requests();
+    wait_until("polls", || requests() > before + 10 * FOLLOWERS as u64);
+    let begun = pollster::block_on(table.request("new").timeout(MAX_WAIT).begin_async());
+    assert!(matches!(begun, Ok(StoreBegin::Lead(_))));
+}
