@@ -14,6 +14,7 @@ use test_support::{TempDir, temp_dir};
 use crate::condition::Condition;
 
 const SQLITE_FILE: &str = "store.db";
+const SYNC_TIME: Duration = Duration::from_millis(20);
 
 pub struct Deployment {
     /// The server's URL, or `None` for SQLite.
@@ -26,7 +27,7 @@ impl Deployment {
     /// Uses a server of `scripts/servers.sh run` if the condition allows it, and otherwise starts
     /// one.
     pub fn start(store: &str, condition: &Condition) -> Self {
-        let disk = Disk::new();
+        let disk = Disk::new(SYNC_TIME);
         let (url, own_servers) = match env::var(format!("ONCEFLIGHT_TEST_{}", store.to_uppercase()))
         {
             _ if store == "sqlite" => (None, None),
@@ -78,11 +79,13 @@ fn port(url: &str) -> Option<&str> {
 pub struct Disk(TempDir);
 
 impl Disk {
-    fn new() -> Self {
+    /// Creates a disk whose syncs take `sync_time` while it is slow.
+    pub fn new(sync_time: Duration) -> Self {
         let disk = Self(temp_dir());
         let mut gcc = Command::new("gcc");
         gcc.args(["-shared", "-fPIC", "-o"]).arg(disk.library());
         gcc.arg(format!("-DSLOW=\"{}\"", disk.counter().display()));
+        gcc.arg(format!("-DSYNC_MICROSECONDS={}", sync_time.as_micros()));
         gcc.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/busy/slow_disk.c"));
         assert!(gcc.status().expect("gcc should start").success());
         disk

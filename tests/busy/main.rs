@@ -14,6 +14,7 @@ mod keys;
 #[path = "../crash/log.rs"]
 mod log;
 mod operations;
+mod overload;
 mod protocol;
 mod traffic;
 mod worker;

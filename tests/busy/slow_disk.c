@@ -1,10 +1,8 @@
 /* Replaces the syncs of a process that has this library in LD_PRELOAD, so that the real disk's speed doesn't matter.
-   While the file SLOW exists, each sync takes 20 ms, and appends a byte to that file to be counted. */
+   While the file SLOW exists, each sync takes SYNC_MICROSECONDS, and appends a byte to that file to be counted. */
 #include <errno.h>
 #include <fcntl.h>
 #include <unistd.h>
-
-#define SYNC_MICROSECONDS 20000
 
 int fsync(int file) {
     (void)file;

@@ -23,7 +23,7 @@ pub struct Worker(Child);
 impl Worker {
     pub fn start(language: Language, settings: &Settings, disk: &Disk) -> Self {
         let mut command = match language {
-            Language::Python => python(),
+            Language::Python => python("python.py"),
             Language::Rust => Command::new(path_or("ONCEFLIGHT_BUSY_WORKER", || {
                 test_support::example!("busy_worker")
             })),
@@ -59,18 +59,24 @@ impl Drop for Worker {
     }
 }
 
-fn python() -> Command {
+/// Returns the command that runs a script in `workers`.
+pub fn python(script: &str) -> Command {
     let package = path_or("ONCEFLIGHT_BUSY_PACKAGE", || Path::new(ROOT).join("python"));
-    let library = path_or("ONCEFLIGHT_LIBRARY", || {
-        let tests = env::current_exe().unwrap();
-        tests.ancestors().nth(2).expect("target/PROFILE/deps/TESTS").join("libonceflight.so")
-    });
+    let library = built_file("ONCEFLIGHT_LIBRARY", "libonceflight.so");
     assert!(library.exists(), "{} is missing; build the package onceflight-c", library.display());
     let mut python = Command::new("python3");
     // The worker needs no installed package, and starts sooner with `-S`.
-    python.arg("-S").arg(Path::new(ROOT).join("tests/busy/workers/python.py"));
+    python.arg("-S").arg(Path::new(ROOT).join("tests/busy/workers").join(script));
     python.env("PYTHONPATH", package).env("ONCEFLIGHT_LIBRARY", library);
     python
+}
+
+/// Returns the path in `variable`, or else that of a file which was built with the test's profile.
+pub fn built_file(variable: &str, name: &str) -> PathBuf {
+    path_or(variable, || {
+        let tests = env::current_exe().unwrap();
+        tests.ancestors().nth(2).expect("target/PROFILE/deps/TESTS").join(name)
+    })
 }
 
 fn path_or(variable: &str, default: impl FnOnce() -> PathBuf) -> PathBuf {
