@@ -23,7 +23,7 @@ NO_TESTS_SELECTED = 5  # pytest exits with this status if a file has only nightl
 
 # These files start first, so that the run doesn't end with one of them running alone.
 SLOWEST = """
-    django_cases flask_transaction_cases client_rules test_django test_framework_conformance test_store
+    django_cases flask_transaction_cases client_sharing test_django test_framework_conformance test_store
     test_django_races test_wsgi_conformance test_memory_limit test_asgi_conformance test_stale""".split()
 
 

@@ -6,7 +6,7 @@ import unittest
 
 from client_cases import PATIENCE, AsyncHttpx, Case, Httpx, Requests
 from httpx_library import httpx, once_httpx
-from test_hangs import BRIEF, Clock, Hangs
+from hung_work import BRIEF, Clock, Hangs
 
 from onceflight.client import Coalesce, wish
 

@@ -14,7 +14,7 @@ from unittest import mock
 import anyio
 import requests
 from client_cases import PATIENCE, TRUNCATED, Case
-from client_rules import OurAsyncHttpx, OurHttpx, OurRequests
+from http_clients import OurAsyncHttpx, OurHttpx, OurRequests
 from httpx_library import httpx, once_httpx
 
 import onceflight.requests
