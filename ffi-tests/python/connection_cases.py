@@ -17,6 +17,7 @@ from onceflight._once.sqlalchemy.turns import Purpose, Turns
 from capi import PATIENCE, Thread, until
 
 POSTGRES, MYSQL = "postgresql+psycopg", "mysql+mysqldb"
+AUTOCOMMIT = {"isolation_level": "AUTOCOMMIT"}
 
 
 @pytest.fixture(autouse=True)
@@ -118,6 +119,14 @@ def busy_worker(driver, policy=REPEATABLE_LOCK, **engine_options):
         yield database, shop, turn.close
 
 
+def open_dedicated_connections(shop, count, query):
+    """Leaves this many connections idle, and returns the query's result on each."""
+    dedicated = dedicated_connection_of(shop.engine)
+    with ExitStack() as stack:
+        opened = [stack.enter_context(dedicated.connect(shop.engine)) for _ in range(count)]
+        return [connection.scalar(text(query)) for connection in opened]
+
+
 @needs_servers
 class TestPayments:
     def test_a_claim_waits_instead_of_using_the_applications_idle_connections(self):
@@ -157,11 +166,7 @@ class TestPayments:
         count = 3
         with Database(POSTGRES) as database, FlaskShop(database.url, LOCK, **connections(count)) as shop:
             assert shop.pay(0) == 200
-            dedicated = dedicated_connection_of(shop.engine)
-            with ExitStack() as stack:
-                opened = [stack.enter_context(dedicated.connect(shop.engine)) for _ in range(count)]
-                processes = [connection.scalar(text("SELECT pg_backend_pid()")) for connection in opened]
-            for process in processes:
+            for process in open_dedicated_connections(shop, count, "SELECT pg_backend_pid()"):
                 database.admin.exec_driver_sql(f"SELECT pg_terminate_backend({process}, {int(PATIENCE * 1000)})")
             assert shop.pay(1) == 200
 
@@ -170,10 +175,15 @@ class TestPayments:
             event.listen(shop.engine, "checkout", lambda driver, *_: driver.cursor().execute("SELECT * FROM receipts"))
             assert ([shop.pay(1, "key") for _ in range(2)], shop.charges) == ([200, 200], [1])
 
-    def test_a_dead_idle_connection_in_autocommit_mode_fails_no_payment_on_mysql(self):
-        with Database(MYSQL) as database, FlaskShop(database.url, LOCK, isolation_level="AUTOCOMMIT") as shop:
+    @pytest.mark.parametrize("count", [1, 3], ids=["one connection", "after a stall"])
+    @pytest.mark.parametrize(
+        "options",
+        [{}, AUTOCOMMIT, {"execution_options": AUTOCOMMIT}],
+        ids=["default", "autocommit", "execution option"],
+    )
+    def test_an_idle_timeout_fails_no_payment_and_logs_nothing_on_mysql(self, options, count, caplog):
+        with Database(MYSQL) as database, FlaskShop(database.url, LOCK, **options) as shop:
             assert shop.pay(0) == 200
-            with dedicated_connection_of(shop.engine).connect(shop.engine) as connection:
-                process = connection.scalar(text("SELECT connection_id()"))
-            database.admin.exec_driver_sql(f"KILL {process}")
-            assert (shop.pay(1), shop.charges) == (200, [0, 1])
+            for process in open_dedicated_connections(shop, count, "SELECT connection_id()"):
+                database.admin.exec_driver_sql(f"KILL {process}")
+            assert (shop.pay(1), shop.charges, caplog.messages) == (200, [0, 1], [])
