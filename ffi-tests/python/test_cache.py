@@ -201,10 +201,11 @@ class Eviction(Sqlite, unittest.TestCase):
 
     def test_full_table_keeps_exactly_its_newest_results(self):
         for ttl, stale_for in ((LONG, 0), (float("inf"), 0), (LONG, float("inf"))):
-            table = Table(completed_ttl=ttl, stale_for=stale_for, max_completed=100)
-            for key in range(300):
-                table.insert(key, key) if key % 2 else table.run(key, lambda: key)
-            self.assertEqual([key for key in range(300) if table.get(key) is not None], list(range(200, 300)))
+            with self.subTest(ttl=ttl, stale_for=stale_for):
+                table = Table(completed_ttl=ttl, stale_for=stale_for, max_completed=100)
+                for key in range(300):
+                    table.insert(key, key) if key % 2 else table.run(key, lambda: key)
+                self.assertEqual([key for key in range(300) if table.get(key) is not None], list(range(200, 300)))
 
     def test_refresh_in_a_full_table_evicts_nothing(self):
         table = Table(completed_ttl=LONG, renew_before=LONG, max_completed=3)
