@@ -3,7 +3,6 @@
 import asyncio
 import gc
 import random
-import weakref
 
 import pytest
 
@@ -184,11 +183,3 @@ def test_random_collections_neither_keep_nor_end_a_lead(seed):
     gc.collect()
     program.check_kept(None)
     assert program.table._core.leading == {}
-
-
-def test_closed_table_is_freed_without_a_collection():
-    with Table() as table:
-        table.run("k", lambda: 1)
-    core = weakref.ref(table._core)
-    del table
-    assert core() is None

@@ -32,6 +32,9 @@ mutate frame-key-ignores-its-index \
 mutate collected-grant-is-reused \
     test_collection.py::test_random_collections_neither_keep_nor_end_a_lead \
     outcome.py 's/if self\._weak_self\(\) is not None/if True/'
+mutate closed-table-keeps-later-spares \
+    test_closed_tables.py::test_table_is_freed_at_once_with_a_response_that_outlives_it \
+    _native.py 's/self\.spares = deque\(maxlen=0\)/pass/'
 
 # Closed event loops
 mutate stopped-loop-loses-its-keys \
@@ -48,6 +51,9 @@ mutate stranded-post-is-resent \
     _client/shared.py 's/(def on_loop_closed.*?)self\.end\(\)/$1self._pass_on()/s'
 
 # The table and its followers
+mutate infinite-ttl-evicts-the-newest-result \
+    test_cache.py::Eviction::test_full_table_keeps_exactly_its_newest_results \
+    _objects.py 's/ttl if ttl < CENTURY else CENTURY/ttl/'
 mutate following-thread-gets-the-raw-value \
     'test_followers.py::test_a_follower_gets_the_exception[asyncio-plain-run]' \
     _table/run.py 's/return shared\.take\(\)/return shared.value/'
