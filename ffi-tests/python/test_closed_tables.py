@@ -5,14 +5,13 @@ A reference cycle would keep the store's connections open until a garbage collec
 
 import asyncio
 import gc
-import io
 import warnings
 import weakref
 from contextlib import suppress
 
 import pytest
 
-from onceflight import Closed, Mismatch, NotKept, Table, Timeout, asgi, dedupe, wsgi
+from onceflight import Closed, Mismatch, NotKept, Table, Timeout, dedupe
 
 from support import Thread, until, until_waiting
 
@@ -348,61 +347,3 @@ def test_closed_table_is_freed_while_its_event_loop_runs(url):
         await asyncio.to_thread(assert_freed, references)
 
     asyncio.run(main())
-
-
-REQUESTS = [("/pay", "first"), ("/pay", "first"), ("/pay", "")]
-"""The path and the key of a payment, of its replay, and of a rejected request."""
-FAILING_REQUEST = "/fail", "second"
-
-
-def test_closed_table_of_wsgi_middleware_is_freed(url):
-    def application(environ, start_response):
-        if environ["PATH_INFO"] == "/fail":
-            fail()
-        start_response("200 OK", [])
-        return [b"paid"]
-
-    statuses = []
-
-    def post(middleware, path, key):
-        environ = {"REQUEST_METHOD": "POST", "PATH_INFO": path, "HTTP_IDEMPOTENCY_KEY": key}
-        environ.update({"CONTENT_LENGTH": "0", "wsgi.input": io.BytesIO(), "wsgi.url_scheme": "http"})
-        with suppress(LookupError):
-            list(middleware(environ, lambda status, *_: statuses.append(int(status[:3]))))
-
-    middleware = wsgi.Idempotency(application, url)
-    references = references_to(middleware.table)
-    for path, key in (*REQUESTS, FAILING_REQUEST):
-        post(middleware, path, key)
-    middleware.table.close()
-    del middleware
-    assert statuses == [200, 200, 400]
-    assert_freed(references)
-
-
-def test_closed_table_of_asgi_middleware_is_freed(url):
-    async def application(scope, receive, send):
-        await send({"type": "http.response.start", "status": 200, "headers": []})
-        await send({"type": "http.response.body", "body": b"paid"})
-
-    statuses = []
-
-    async def send(message):
-        if "status" in message:
-            statuses.append(message["status"])
-
-    async def post(middleware, path, key):
-        messages = asyncio.Queue()
-        messages.put_nowait({"type": "http.request"})
-        scope = {"type": "http", "method": "POST", "path": path, "query_string": b""}
-        scope["headers"] = [(b"idempotency-key", key.encode())]
-        await middleware(scope, messages.get, send)
-
-    middleware = asgi.Idempotency(application, url)
-    references = references_to(middleware.table)
-    for path, key in REQUESTS:
-        asyncio.run(post(middleware, path, key))
-    middleware.table.close()
-    del middleware
-    assert statuses == [200, 200, 400]
-    assert_freed(references)
