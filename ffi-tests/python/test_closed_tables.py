@@ -52,7 +52,7 @@ async def fail_in_task(*_):
 async def until_failed(*coroutines):
     """Runs each coroutine as a task. A failed task keeps its traceback, and with that the package's frames."""
     tasks, _ = await asyncio.wait([asyncio.ensure_future(coroutine) for coroutine in coroutines])
-    assert all(isinstance(task.exception(), (LookupError, Timeout)) for task in tasks)
+    assert all(isinstance(task.exception(), (LookupError, Mismatch, Timeout)) for task in tasks)
 
 
 async def until_a_task_waits(table):
@@ -265,6 +265,12 @@ async def tasks_that_fail(table):
 async def task_that_times_out(table):
     with await table.aio.begin("k"):
         await until_failed(table.aio.run("k", load, timeout=0.001), table.aio.begin("k", timeout=0.001))
+
+
+@use_in_task
+async def rejected_task(table):
+    await table.aio.run("k", load, fingerprint=1)
+    await until_failed(table.aio.run("k", load, fingerprint=2))
 
 
 @use_in_task
