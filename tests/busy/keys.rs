@@ -46,8 +46,12 @@ fn hot(kinds: &[Kind]) -> Condition {
 
 /// One process claims an uncached key again before the other can read the last result.
 fn one_is_far(_store: &str) -> Condition {
-    let uncached = Traffic::of(Kind::Uncached).work(0.2);
-    let lock = Traffic::of(Kind::Lock).work(0.2);
+    /// The check counts missed leads, but a distant call takes round trips: about fifty with new
+    /// connections. The leads must be long enough for those to fit into `MAX_MISSED_LEADS`.
+    const WORK: f64 = 0.4;
+
+    let uncached = Traffic::of(Kind::Uncached).work(WORK);
+    let lock = Traffic::of(Kind::Lock).work(WORK);
     let near = Process::new(0, &[uncached.arrivals(100), lock]);
     let far = Process::new(80, &[uncached.arrivals(10), lock, hits()]);
     Condition::of(vec![near, far], End::Executions(Kind::Uncached, 25))

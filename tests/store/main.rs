@@ -48,6 +48,8 @@ mod overload;
 #[cfg(feature = "sqlite")]
 mod processes;
 #[cfg(feature = "stores")]
+mod short_leads;
+#[cfg(feature = "stores")]
 mod slow_network;
 #[cfg(feature = "stores")]
 mod slow_replies;
