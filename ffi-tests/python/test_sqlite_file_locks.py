@@ -39,26 +39,39 @@ if os.fork() == 0:
 signal.pause()
 """
 
-# Closes a table and then all descriptors, as a daemon does. Prints how many of its next descriptors the library closes.
+# Closes a table whose file another process uses, and gives the numbers of the remaining descriptors to a file of its
+# own, as a daemon does. It then calls the function `action`, and prints what has happened to its descriptors.
 DAEMON = """
 import os, sys
 from onceflight import Table
 
+url, own_file, action = sys.argv[1:]
+
+def descriptors():
+    return {int(number) for number in os.listdir("/proc/self/fd") if os.path.exists(f"/proc/self/fd/{number}")}
+
 def use_table():
-    with Table(sys.argv[1]) as table:
-        table.run("k", lambda: 1)
+    with Table(url) as table:
+        table.run(os.urandom(16), lambda: 1)
 
-def lost():
-    return sum(not os.path.exists(f"/proc/self/fd/{number}") for number in own)
+def fork():
+    if os.fork() != 0:
+        os._exit(os.waitstatus_to_exitcode(os.wait()[1]))
 
+def close_other_table():
+    other_table.close()
+
+other_table = Table(f"{url}.other")
+other_table.run("k", lambda: 1)
+own = os.open(own_file, os.O_RDWR | os.O_CREAT)
+before = descriptors()
 use_table()
-os.closerange(3, 1024)
-own = [os.open(sys.argv[2], os.O_RDWR | os.O_CREAT) for _ in range(8)]
-if os.fork() == 0:
-    os._exit(lost())
-print(os.waitstatus_to_exitcode(os.wait()[1]))
-use_table()
-print(lost())
+kept = descriptors() - before
+assert kept
+for number in kept:
+    os.dup2(own, number)
+globals()[action]()
+print("closed:", len(kept - descriptors()), "offset:", os.lseek(own, 0, os.SEEK_CUR))
 """
 
 
@@ -178,9 +191,13 @@ class TwoCopies(Sqlite, unittest.TestCase):
     @unittest.skipUnless(sys.platform == "linux", "needs /proc")
     def test_kept_descriptors_that_the_program_has_closed_are_forgotten(self):
         self.table().run("k", lambda: 1)
-        for reopened in (f"{self.path}.log", self.path):
-            with self.subTest(reopened=reopened), python("-c", DAEMON, self.url, reopened) as daemon:
-                self.assertEqual(daemon.stdout.read(), "0\n0\n")
+        log = Path(f"{self.path}.log")
+        for own_file in (str(log), self.path):
+            for action in ("fork", "use_table", "close_other_table"):
+                with self.subTest(own_file=own_file, action=action):
+                    with python("-c", DAEMON, self.url, own_file, action) as daemon:
+                        out, err = daemon.communicate(timeout=PATIENCE)
+                    self.assertEqual((out, log.read_bytes()), ("closed: 0 offset: 0\n", b""), err)
 
     def test_a_child_keeps_no_lock_of_a_killed_parent(self):
         with python("-c", PARENT, self.url, stdin=-1) as parent:
