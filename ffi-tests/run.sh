@@ -301,6 +301,7 @@ if [[ $mode == @(|all) ]]; then
     check "C++14 gets one error" rejects_old_cpp
     headers
     cpp_plugins
+    check "the recipe for reloading a plugin" "$here/reload/run.sh" "$libraries"
     build c++17:shared "$here/cpp/exit_timeout.cpp" && check "exit with a destructor that hangs" exits_with 3 "$program"
 fi
 [[ $mode != @(|all|musl|windows) ]] || static_plugin
