@@ -200,7 +200,7 @@ fn slow_readers_are_not_reset_while_memory_is_short() {
     }
 }
 
-/// Otherwise a client that reads its responses in order would wait forever.
+/// A client that reads its responses in order makes progress if one update covers a response.
 #[test]
 fn connection_window_goes_to_the_oldest_waiting_response() {
     const CONNECTION_WINDOW: u32 = 256 << 10;
