@@ -193,7 +193,8 @@ impl Proxy {
         Self::spawn(Some(("RUST_LOG", "info")), flags)
     }
 
-    fn run(program: &mut Command, flags: &[&str]) -> Self {
+    /// Starts a proxy with a command that runs the binary.
+    pub fn run(program: &mut Command, flags: &[&str]) -> Self {
         if !program.get_envs().any(|(name, value)| name == "RUST_LOG" && value.is_some()) {
             program.env("RUST_LOG", "onceflight=trace");
         }

@@ -1,5 +1,5 @@
 //! Tests the proxy and the operator commands as separate processes, with real sockets on both
-//! sides. Only `unread_timer` runs a part of the proxy in the test's own process.
+//! sides.
 //!
 //! The tests wait for events instead of sleeping. The backend records each request, and does not
 //! respond while it is *held*. The proxy logs each request's steps, and logs a wait only after the
@@ -29,6 +29,8 @@ mod harness;
 mod http;
 mod idempotency;
 mod interim;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod lookup_limit;
 mod malformed;
 mod memory;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -43,8 +45,4 @@ mod settings;
 mod tls;
 mod truncation;
 mod unread;
-mod unread_timer;
 mod visitors;
-
-// `unread_timer` includes a source file of the proxy, which imports from `crate::net`.
-use unread_timer::net;

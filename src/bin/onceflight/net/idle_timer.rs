@@ -48,4 +48,10 @@ impl IdleTimer {
         }
         Poll::Pending
     }
+
+    /// Returns when the timer wakes the task that has last polled it.
+    #[cfg(test)]
+    pub fn next_wakeup(&self) -> Option<Instant> {
+        self.timer.as_ref().map(|timer| timer.deadline())
+    }
 }

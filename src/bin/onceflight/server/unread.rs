@@ -212,3 +212,31 @@ impl UnreadTimer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+    use tokio::task::yield_now;
+
+    use super::*;
+
+    /// A stream that is woken during a window update can take the connection's window before older
+    /// streams. A client that reads its responses in order then waits forever.
+    #[tokio::test]
+    async fn waiting_stream_is_not_woken_periodically() {
+        const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+        const LEN: usize = 2 * MAX_UNCOUNTED_LEN;
+
+        let started = Instant::now();
+        let (report, next_wakeup) = oneshot::channel();
+        StreamExecutor { idle_timeout: IDLE_TIMEOUT }.execute(async move {
+            let reply = Reply::from(Bytes::from(vec![0; LEN]));
+            let _unread = TimedBody::new(reply, Some(Memory::new(LEN)));
+            // The executor polls the timer while the stream waits.
+            yield_now().await;
+            report.send(TIMER.with(|timer| timer.borrow().as_ref()?.next_check.next_wakeup()))
+        });
+        let next_wakeup = next_wakeup.await.unwrap().expect("the timer runs").into_std();
+        assert!(next_wakeup > started + IDLE_TIMEOUT / 2, "{:?}", next_wakeup - started);
+    }
+}
