@@ -118,8 +118,8 @@ fn request_page(proxy: &Proxy, page: usize) -> Client {
 /// Returns the numbers of the cores on which this process may run.
 fn allowed_cores() -> Vec<String> {
     let status = fs::read_to_string("/proc/self/status").unwrap();
-    let list = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).unwrap();
-    let ranges = list.trim().split(',').map(|range| {
+    let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).unwrap();
+    let ranges = allowed.trim().split(',').map(|range| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         first.parse::<usize>().unwrap()..=last.parse().unwrap()
     });
