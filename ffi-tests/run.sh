@@ -31,7 +31,7 @@ flags="$warnings -g1 -O1 -I$root/include"
 c_builds=c11:static cpp_builds=c++17:static
 static="$libraries/libonceflight.a $(cat "$root/packaging/static-libs")"
 shared="-L$work -lonceflight -Wl,-rpath,$work -lpthread"
-c_tests="basics objects cache limits http_limits misuse lifetime queue keys sessions sessions_handle forked"
+c_tests="basics objects cache limits http_limits misuse lifetime queue keys overlap sessions sessions_handle forked"
 cpp_tests="raii cache panics sessions_raii exit_waits"
 durable_tests="c/durable c/durable_leases c/durable_queue cpp/durable_raii cpp/dispatcher cpp/asio c/durable_processes"
 urls="memory: sqlite:$work/durable.db" more_urls=

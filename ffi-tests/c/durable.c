@@ -588,6 +588,22 @@ static void sql_returns_statement_text(void)
     EXPECT(ONCEFLIGHT_E_NULL, onceflight_sql(url, statement, text, NULL));
 }
 
+/* overlap.c has the other out-parameters that may overwrite an input. */
+static void count_of_evicted_records_overwrites_the_scope(void)
+{
+    uint64_t in_place = UINT64_C(0x0102030405060708);
+    const uint8_t *scope = (const uint8_t *)&in_place;
+    onceflight_options *options = onceflight_options_new();
+    onceflight_table *table = NULL;
+    EXPECT(ONCEFLIGHT_OK, onceflight_options_set_scope(options, scope, sizeof in_place));
+    REQUIRE(open_with(options, &table) == ONCEFLIGHT_OK);
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead_of(table, new_key()), 0, BYTES("done")));
+    EXPECT(ONCEFLIGHT_OK, onceflight_evict_scope(table, scope, sizeof in_place, &in_place));
+    CHECK(in_place == 1);
+    onceflight_table_free(table);
+    onceflight_options_free(options);
+}
+
 static void table_reports_at_most_once(void)
 {
     onceflight_table *plain = opened();
@@ -632,5 +648,7 @@ int main(int argc, char **argv)
     RUN(free_wakes_followers_and_abandons_leads);
     if (has_scheme("sqlite:") || has_scheme("postgres:"))
         RUN(sql_returns_statement_text);
+    if (has_scheme("sqlite:"))
+        RUN(count_of_evicted_records_overwrites_the_scope);
     return check_done("durable");
 }

@@ -44,20 +44,6 @@ static void fingerprint_depends_on_every_field_and_its_bounds(void)
     CHECK(same(fingerprint_of("ab", "c", NULL), fingerprint_of("ab", "c", NULL)));
 }
 
-static void digest_may_overwrite_its_input(void)
-{
-    digest input = fingerprint_of("ab", "c", NULL), apart, in_place = input;
-    onceflight_slice field = {in_place.bytes, sizeof in_place.bytes};
-    REQUIRE(onceflight_fingerprint(&field, 1, in_place.bytes, apart.bytes) == ONCEFLIGHT_OK);
-    REQUIRE(onceflight_fingerprint(&field, 1, in_place.bytes, in_place.bytes) == ONCEFLIGHT_OK);
-    CHECK(same(apart, in_place));
-
-    in_place = input;
-    REQUIRE(onceflight_request_key("PUT", "/", NULL, 0, input.bytes, 16, SECRET, apart.bytes) == ONCEFLIGHT_OK);
-    REQUIRE(onceflight_request_key("PUT", "/", NULL, 0, in_place.bytes, 16, SECRET, in_place.bytes) == ONCEFLIGHT_OK);
-    CHECK(same(apart, in_place));
-}
-
 static void count_of_fields_is_part_of_a_fingerprint(void)
 {
     onceflight_slice empty = {NULL, 0};
@@ -137,7 +123,6 @@ static void request_key_works_as_table_key(void)
 int main(void)
 {
     RUN(fingerprint_depends_on_every_field_and_its_bounds);
-    RUN(digest_may_overwrite_its_input);
     RUN(count_of_fields_is_part_of_a_fingerprint);
     RUN(request_key_depends_on_every_part);
     RUN(header_is_a_name_and_a_value);

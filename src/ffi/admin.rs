@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::backend::{StoreBackend, Table};
 use super::code::{CallFailure, ONCEFLIGHT_E_UNSUPPORTED, ONCEFLIGHT_OK, entry};
 use super::key::bytes;
-use super::out::Out;
+use super::out::{DeferredOut, Out};
 use super::request::key_bytes;
 use super::response::{into_handle, onceflight_response};
 use super::table::{onceflight_table, table_ref};
@@ -111,7 +111,11 @@ pub unsafe extern "C" fn onceflight_evict_scope(
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
         let (out, table, scope) = unsafe {
-            (Out::reset(count, 0, "count")?, table_ref(table)?, bytes(scope, scope_len, "scope")?)
+            (
+                DeferredOut::new(count, "count")?,
+                table_ref(table)?,
+                bytes(scope, scope_len, "scope")?,
+            )
         };
         out.put(store_table(table)?.evict_scope(scope)? as u64);
         Ok(ONCEFLIGHT_OK)

@@ -3,7 +3,7 @@
 use std::ffi::{CStr, c_char};
 
 use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
-use super::out::Out;
+use super::out::DeferredOut;
 use crate::fingerprint::{Fingerprint, RequestKey};
 
 /// Borrowed bytes.
@@ -110,10 +110,11 @@ pub unsafe extern "C" fn onceflight_request_key(
     secret: *const u8,
     key: *mut u8,
 ) -> i32 {
-    let derive = || {
+    entry(|| {
         // SAFETY: the header's rules for pointers cover the requirements of each helper.
-        let (method, url, headers, body, chosen) = unsafe {
+        let (out, method, url, headers, body, chosen) = unsafe {
             (
+                DeferredOut::new(key.cast::<[u8; 16]>(), "key")?,
                 text(method, "method")?,
                 text(url, "url")?,
                 slices(headers, header_count, "headers")?,
@@ -132,10 +133,9 @@ pub unsafe extern "C" fn onceflight_request_key(
         request.body(body);
         let created =
             chosen.map_or_else(|| request.finish(), |secret| request.finish_with(&secret));
-        Ok(*created.as_bytes())
-    };
-    // SAFETY: `key` is NULL or has 16 writable bytes.
-    entry(|| unsafe { put_digest(derive(), key, "key") })
+        out.put(*created.as_bytes());
+        Ok(ONCEFLIGHT_OK)
+    })
 }
 
 /// Derives a 16-byte fingerprint from the fields of a payload.
@@ -150,25 +150,13 @@ pub unsafe extern "C" fn onceflight_fingerprint(
     secret: *const u8,
     fingerprint: *mut u8,
 ) -> i32 {
-    let derive = || {
+    entry(|| {
         // SAFETY: the header's rules for pointers cover the requirements of each helper.
-        let (fields, secret) = unsafe { (slices(fields, count, "fields")?, read_secret(secret)) };
-        Ok(*Fingerprint::keyed(&secret.unwrap_or(Fingerprint::PUBLIC_KEY), fields).as_bytes())
-    };
-    // SAFETY: `fingerprint` is NULL or has 16 writable bytes.
-    entry(|| unsafe { put_digest(derive(), fingerprint, "fingerprint") })
-}
-
-/// Writes a digest, or zeros after a failure. The inputs have been read, so `to` may overlap them.
-///
-/// # Safety
-/// `to` is NULL or has 16 writable bytes.
-unsafe fn put_digest(
-    digest: Result<[u8; 16], CallFailure>,
-    to: *mut u8,
-    argument: &'static str,
-) -> Result<i32, CallFailure> {
-    // SAFETY: the caller upholds this function's safety contract.
-    unsafe { Out::reset(to.cast(), [0_u8; 16], argument) }?.put(digest?);
-    Ok(ONCEFLIGHT_OK)
+        let (out, fields, secret) = unsafe {
+            let out = DeferredOut::new(fingerprint.cast::<[u8; 16]>(), "fingerprint")?;
+            (out, slices(fields, count, "fields")?, read_secret(secret))
+        };
+        out.put(*Fingerprint::keyed(&secret.unwrap_or(Fingerprint::PUBLIC_KEY), fields).as_bytes());
+        Ok(ONCEFLIGHT_OK)
+    })
 }

@@ -1,8 +1,8 @@
 //! The C ABI. `include/onceflight.h` is generated from these modules, whose documentation comments
 //! are therefore written for Doxygen.
 //!
-//! Each function zeroes its out-parameters, validates its arguments, calls the same code as Rust
-//! programs do, and returns a result code. `code::entry` catches panics.
+//! Each function validates its arguments, calls the same code as Rust programs do, sets or zeroes
+//! its out-parameters, and returns a result code. `code::entry` catches panics.
 //!
 //! | Modules | Contents | Feature |
 //! |-|-|-|

@@ -4,7 +4,7 @@ use std::ffi::c_void;
 
 use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
 use super::options::{ONCEFLIGHT_DEFAULT, duration};
-use super::out::Out;
+use super::out::{DeferredOut, Out};
 use super::settle::limited_bytes;
 use super::table::{onceflight_lead, onceflight_table, table_ref};
 use crate::error::{Error, ErrorKind};
@@ -99,7 +99,8 @@ pub unsafe extern "C" fn onceflight_abandon_with_object(
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller follows the header's rules for pointers.
-        let (out, table) = unsafe { (Out::reset(followers, 0, "followers")?, table_ref(table)?) };
+        let (out, table) =
+            unsafe { (DeferredOut::new(followers, "followers")?, table_ref(table)?) };
         if object.is_null() {
             return Err(CallFailure::null("object"));
         }

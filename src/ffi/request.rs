@@ -98,6 +98,7 @@ const MAX_STRUCT_SIZE: usize = 4096;
 pub(super) unsafe trait Versioned: Copy {
     /// The smallest accepted size. It is the end of the last field of the struct's first release,
     /// so it never changes. A new field must not lie in the trailing padding of the old struct.
+    /// `tests/released/struct_sizes.c` checks that every released size is accepted.
     const MIN_SIZE: usize;
 
     fn zeroed() -> Self {
@@ -165,19 +166,29 @@ impl<T: Versioned> OutFields<T> {
     /// # Safety
     /// `to` is NULL, or points to as many bytes as its `struct_size` says, until the call returns.
     pub unsafe fn reset(to: *mut T, argument: &'static str) -> Result<Self, CallFailure> {
+        // SAFETY: the caller upholds this function's safety contract.
+        let out = unsafe { Self::new(to, argument) }?;
+        out.put(&T::zeroed());
+        Ok(out)
+    }
+
+    /// Like [`reset`](Self::reset), but leaves the struct unchanged, because an input may point
+    /// into it. The caller must [`put`](Self::put) zeros if the call fails.
+    ///
+    /// # Safety
+    /// As for `reset`.
+    pub unsafe fn new(to: *mut T, argument: &'static str) -> Result<Self, CallFailure> {
         if to.is_null() {
             return Err(CallFailure::null(argument));
         }
         // SAFETY: the pointer is not NULL, and the struct begins with its size.
         check_size::<T>(unsafe { to.cast::<usize>().read_unaligned() })?;
-        let out = Self(to);
-        out.put(&T::zeroed());
-        Ok(out)
+        Ok(Self(to))
     }
 
     /// Writes the fields that the caller's header has, without `struct_size`.
     pub fn put(&self, value: &T) {
-        // SAFETY: `reset` has checked the pointer, and the struct begins with its size.
+        // SAFETY: `new` has checked the pointer, and the struct begins with its size.
         let size = unsafe { self.0.cast::<usize>().read_unaligned() };
         let head = size_of::<usize>();
         // SAFETY: the copy is within both structs. It skips the size field.

@@ -7,7 +7,7 @@ use super::backend::{Backend, BackendRef, Table};
 use super::code::{CallFailure, ONCEFLIGHT_OK, cleanup_entry, entry};
 use super::key::bytes;
 use super::options::{ONCEFLIGHT_DEFAULT, duration};
-use super::out::Out;
+use super::out::DeferredOut;
 use super::queue_event::onceflight_event;
 use super::table::{onceflight_lead, onceflight_table, table_ref, with_backend};
 use crate::response::Response;
@@ -75,7 +75,7 @@ pub unsafe extern "C" fn onceflight_complete_counted(
         // SAFETY: the caller follows the header's rules for pointers.
         let (out, reached) = unsafe {
             (
-                Out::reset(followers, 0, "followers")?,
+                DeferredOut::new(followers, "followers")?,
                 complete(table, lead, status, data, len, None)?,
             )
         };

@@ -200,15 +200,16 @@ pub unsafe extern "C" fn onceflight_http_identify(
     // SAFETY: the caller's pointers are valid during this call.
     unsafe {
         with_reply(http, response, |http, refusal| {
-            let out = OutFields::reset(name, "name")?;
-            let request = HttpRequest::read(request)?;
+            // The request may point into `name`, so `name` is written last.
+            let out = OutFields::new(name, "name")?;
             let mut created = onceflight_http_name::zeroed();
-            if let Err(problem) = http.name(&request, &mut created) {
+            let code = HttpRequest::read(request).map(|request| {
+                let Err(problem) = http.name(&request, &mut created) else { return ONCEFLIGHT_OK };
                 let reply = http.rules.refusal(&request.received.recipient, &problem);
-                return Ok(refusal.put_reply(&reply, ONCEFLIGHT_REFUSED));
-            }
+                refusal.put_reply(&reply, ONCEFLIGHT_REFUSED)
+            });
             out.put(&created);
-            Ok(ONCEFLIGHT_OK)
+            code
         })
     }
 }
@@ -271,6 +272,7 @@ impl HttpRequest<'_> {
 }
 
 impl onceflight_http {
+    /// Fills in `name`, which stays unchanged if the request is rejected.
     fn name(
         &self,
         request: &HttpRequest<'_>,

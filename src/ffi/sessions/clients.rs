@@ -3,7 +3,7 @@
 use super::{client_name, lock_for_change, onceflight_sessions};
 use crate::ffi::code::{ONCEFLIGHT_OK, entry};
 use crate::ffi::key::bytes;
-use crate::ffi::out::Out;
+use crate::ffi::out::{DeferredOut, Out};
 
 /// Creates a session for a client, and returns its unique incarnation.
 ///
@@ -26,7 +26,7 @@ pub unsafe extern "C" fn onceflight_sessions_register(
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
         let (out, mut table, client, nonce) = unsafe {
-            let out = Out::reset(incarnation, 0, "incarnation")?;
+            let out = DeferredOut::new(incarnation, "incarnation")?;
             let client = bytes(client, client_len, "client");
             (out, lock_for_change(sessions)?, client?, bytes(nonce, nonce_len, "nonce")?)
         };
