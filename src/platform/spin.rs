@@ -9,7 +9,7 @@
 use std::cell::Cell;
 
 /// The number of checks in one spin. Depending on the check, a spin takes up to about as long as
-/// one wake-up.
+/// one wake-up. In a model, each further check would only multiply the schedules.
 const CHECKS: usize = if cfg!(onceflight_shuttle) { 1 } else { 100 };
 
 /// A thread stops spinning after this many consecutive failures.

@@ -170,9 +170,8 @@ def build(mutation: Mutation) -> str:
     # The normal build directory supplies the dependencies. Distinct profile settings keep the mutated artifacts apart.
     for package in suite.packages:
         command += [f"--config=profile.dev.package.{package}.{it}" for it in ("debug=false", "codegen-units=255")]
-    place, shared = (COPY, TARGET)
-    if mutation.suite == "models":
-        place, shared = (COPY / "tests/shuttle", ROOT / "tests/shuttle/target")
+    place = COPY / suite.workspace
+    shared = ROOT / suite.workspace / "target" if suite.workspace else TARGET
     environment = os.environ | {"CARGO_BUILD_BUILD_DIR": str(shared), "CARGO_TARGET_DIR": str(TARGET / "mutations")}
     done = subprocess.run(command, cwd=place, env=environment, capture_output=True, text=True, check=False)
     messages = [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]

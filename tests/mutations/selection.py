@@ -13,6 +13,8 @@ from pathlib import Path
 
 SERVER_FAILURE = "^the server script failed"
 BROKEN_MODULE = r"\b(Syntax|Indentation|Import|ModuleNotFound|Name|UnboundLocal)Error: \w"
+# A failed model of loom usually aborts before the test harness reports it. This matches an assertion, a hang or a race.
+LOOM_FAILURE = r"panicked at tests/|^deadlock; threads|^Causality violation"
 
 
 @dataclass(frozen=True)
@@ -22,10 +24,17 @@ class Suite:
     errs: str = SERVER_FAILURE  # This matches a failure that is unrelated to the mutation's guarantee.
     # Cargo would confuse these packages of the copy with the originals, because they have the same relative paths.
     packages: tuple[str, ...] = ("onceflight", "test-support")
+    workspace: str = ""  # The directory of the tests' own Cargo workspace, if they have one.
 
 
 SUITES = {
-    "models": Suite("test --no-run --test", r"failing schedule", packages=("onceflight-models",)),
+    "models": Suite("test --no-run --test", r"failing schedule", packages=("onceflight-models",), workspace="tests/shuttle"),
+    "loom": Suite(
+        "test --no-run --test",
+        LOOM_FAILURE,
+        packages=("onceflight-loom-models", "shuttle-api-for-loom"),
+        workspace="tests/loom",
+    ),
     "units": Suite("test --no-run --all-features --lib --package"),
     "table": Suite(),
     "session": Suite(),
