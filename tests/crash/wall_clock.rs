@@ -6,6 +6,8 @@ use std::process::Command;
 
 use test_support::{TempDir, temp_dir};
 
+use crate::harness::eventually;
+
 pub struct WallClock(TempDir);
 
 impl WallClock {
@@ -32,8 +34,13 @@ impl WallClock {
     }
 
     /// Simulates a suspension of the machine.
+    ///
+    /// The library measures the suspended time once per tick of the coarse clock, because a real
+    /// suspension always ends in a later tick. The simulated one therefore lasts until then too.
     pub fn sleep(&self, seconds: i64) {
         self.write(0, seconds);
+        let tick = coarse_time();
+        eventually("the coarse clock's next tick", || (coarse_time() != tick).then_some(()));
     }
 
     /// Replaces the file atomically, so that no process reads a partial one.
@@ -46,4 +53,17 @@ impl WallClock {
     fn offset(&self) -> PathBuf {
         self.0.path().join("offset")
     }
+}
+
+/// Returns the seconds and nanoseconds of the library's coarse clock. Only Linux has a separate one.
+fn coarse_time() -> impl Eq {
+    #[cfg(target_os = "linux")]
+    const CLOCK: libc::clockid_t = libc::CLOCK_MONOTONIC_COARSE;
+    #[cfg(not(target_os = "linux"))]
+    const CLOCK: libc::clockid_t = libc::CLOCK_MONOTONIC;
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `time` is valid for writes.
+    let status = unsafe { libc::clock_gettime(CLOCK, &raw mut time) };
+    assert_eq!(status, 0, "the clock should exist");
+    (time.tv_sec, time.tv_nsec)
 }
