@@ -59,24 +59,45 @@ pub unsafe extern "C" fn onceflight_table_stats(
         // SAFETY: the caller's pointers are valid during this call.
         let (out, table) = unsafe { (OutFields::reset(stats, "stats")?, table_ref(table)?) };
         table.check_fork()?;
-        let now: Stats = table.backend().stats();
-        out.put(&onceflight_stats {
-            struct_size: 0,
-            leads: now.leads,
-            shared: now.shared,
-            replayed: now.replayed,
-            bypassed: now.bypassed,
-            timeouts: now.timeouts,
-            cancels: now.cancels,
-            promotions: now.promotions,
-            takeovers: now.takeovers,
-            stale: now.stale,
-            evictions: now.evictions,
-            in_flight: now.in_flight,
-            waiting: now.waiting,
-            completed: now.completed,
-            completed_bytes: now.completed_bytes,
-        });
+        out.put(&to_c(table.backend().stats()));
         Ok(ONCEFLIGHT_OK)
     })
+}
+
+/// The pattern is exhaustive, so that a new counter does not compile until C has it too.
+#[deny(unused_variables)]
+fn to_c(stats: Stats) -> onceflight_stats {
+    let Stats {
+        leads,
+        shared,
+        replayed,
+        bypassed,
+        timeouts,
+        cancels,
+        promotions,
+        takeovers,
+        stale,
+        evictions,
+        in_flight,
+        waiting,
+        completed,
+        completed_bytes,
+    } = stats;
+    onceflight_stats {
+        struct_size: 0,
+        leads,
+        shared,
+        replayed,
+        bypassed,
+        timeouts,
+        cancels,
+        promotions,
+        takeovers,
+        stale,
+        evictions,
+        in_flight,
+        waiting,
+        completed,
+        completed_bytes,
+    }
 }

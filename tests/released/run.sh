@@ -10,6 +10,7 @@ ln -s "$libraries/libonceflight.so" "$work/libonceflight.so.0" # the name that r
 gcc -std=c11 -Wall -Wextra -Wpedantic -Werror -I"$here/../../include" "$here/interface.c" "$libraries/libonceflight.so" \
     -o "$work/interface"
 LD_LIBRARY_PATH=$work "$work/interface"
+"$here/structs.sh" "$libraries"
 
 if g++ -E -x c++ - <<<'#include <asio/bind_cancellation_slot.hpp>' &>/dev/null; then
     g++ -std=c++20 -Wall -Wextra -Wpedantic -Werror -Wno-unused -fsyntax-only -I"$here/../../include" "$here/asio.cpp"
