@@ -28,7 +28,9 @@ class Suite:
 
 
 SUITES = {
-    "models": Suite("test --no-run --test", r"failing schedule", packages=("onceflight-models",), workspace="tests/shuttle"),
+    "models": Suite(
+        "test --no-run --test", r"failing schedule", packages=("onceflight-models",), workspace="tests/shuttle"
+    ),
     "loom": Suite(
         "test --no-run --test",
         LOOM_FAILURE,
