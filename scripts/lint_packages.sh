@@ -7,6 +7,6 @@ export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-target}/lint
 
 for package in bench examples/demo tests/fuzz tests/loom tests/shuttle; do
     manifest=$package/Cargo.toml
-    cargo fmt --check --manifest-path "$manifest"
+    cargo fmt --check --all --manifest-path "$manifest" # --all includes the adapter in tests/loom.
     cargo clippy --locked --manifest-path "$manifest" --all-targets --all-features -- -D warnings
 done
