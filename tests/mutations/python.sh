@@ -10,3 +10,5 @@ mutation two-sqlites-closing-unlocks onceflight-c $tests::test_closing_a_table_k
     's/let unlocked = self\.lock\(F_WRLCK\)/let unlocked = true/'
 mutation two-sqlites-child-keeps-locks onceflight-c $tests::test_a_child_keeps_no_lock_of_a_killed_parent $locks \
     's/libc::close\(descriptor\.fd\)/descriptor.fd/'
+mutation two-sqlites-close-the-programs-files onceflight-c $tests::test_kept_descriptors_that_the_program_has_closed_are_forgotten \
+    $locks 's/!self\.is_closed \|\|/$& true ||/'

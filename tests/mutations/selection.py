@@ -38,6 +38,7 @@ SUITES = {
         workspace="tests/loom",
     ),
     "units": Suite("test --no-run --all-features --lib --package"),
+    "command": Suite("test --no-run --all-features --bin"),
     "table": Suite(),
     "session": Suite(),
     "layers": Suite(),
