@@ -10,9 +10,8 @@ from onceflight import asgi, wsgi
 
 __all__ = ["url", "without_collection"]  # These fixtures apply here too.
 
-REQUESTS = [("/pay", "first"), ("/pay", "first"), ("/pay", "")]
-"""The path and the key of a payment, of its replay, and of a rejected request."""
-FAILING_REQUEST = "/fail", "second"
+REQUESTS = [("/pay", "first"), ("/pay", "first"), ("/pay", ""), ("/fail", "second")]
+"""The path and the key of a payment, its replay, a rejected request, and a request whose application raises."""
 
 
 def test_closed_table_of_wsgi_middleware_is_freed(url):
@@ -32,7 +31,7 @@ def test_closed_table_of_wsgi_middleware_is_freed(url):
 
     middleware = wsgi.Idempotency(application, url)
     references = references_to(middleware.table)
-    for path, key in (*REQUESTS, FAILING_REQUEST):
+    for path, key in REQUESTS:
         post(middleware, path, key)
     middleware.table.close()
     del middleware
@@ -42,6 +41,8 @@ def test_closed_table_of_wsgi_middleware_is_freed(url):
 
 def test_closed_table_of_asgi_middleware_is_freed(url):
     async def application(scope, receive, send):
+        if scope["path"] == "/fail":
+            fail()
         await send({"type": "http.response.start", "status": 200, "headers": []})
         await send({"type": "http.response.body", "body": b"paid"})
 
@@ -56,7 +57,8 @@ def test_closed_table_of_asgi_middleware_is_freed(url):
         messages.put_nowait({"type": "http.request"})
         scope = {"type": "http", "method": "POST", "path": path, "query_string": b""}
         scope["headers"] = [(b"idempotency-key", key.encode())]
-        await middleware(scope, messages.get, send)
+        with suppress(LookupError):
+            await middleware(scope, messages.get, send)
 
     middleware = asgi.Idempotency(application, url)
     references = references_to(middleware.table)

@@ -21,13 +21,14 @@ PORTABLE = """
     django_cases fastapi_cases fastapi_dependency_cases fastapi_session_cases flask_cases flask_payment_cases
     flask_transaction_cases records_cases test_aio test_asgi test_cache test_capi test_capi_batches test_capi_cache
     test_capi_http test_capi_http_classify test_capi_misuse test_capi_queue test_capi_replace test_capi_sessions
-    test_capi_settling test_capi_sql_steps test_capi_without_structs test_copies test_dedupe test_default_key
-    test_durations test_event_log test_fast_arguments test_fast_path test_followers test_foreground_generators
-    test_generators test_http_options test_keys test_locks test_memory_limit test_nothing_happened test_once
-    test_open_transaction test_pages test_platform_parts test_process test_refresh test_refresh_arguments test_run
-    test_run_many test_sessions test_settling test_sizes test_snapshots test_sqlite_file_locks test_sqlite_wal
-    test_stale test_store test_store_aio test_store_records test_table test_typed_json test_unique_keys
-    test_unshareable_results test_waits test_weigher test_wsgi test_closed_loops test_collection
+    test_capi_settling test_capi_sql_steps test_capi_without_structs test_closed_tables test_copies test_dedupe
+    test_default_key test_durations test_event_log test_fast_arguments test_fast_path test_followers
+    test_foreground_generators test_generators test_http_options test_keys test_locks test_memory_limit
+    test_nothing_happened test_once test_open_transaction test_pages test_platform_parts test_process test_refresh
+    test_refresh_arguments test_run test_run_many test_sessions test_settling test_sizes test_snapshots
+    test_sqlite_file_locks test_sqlite_wal test_stale test_store test_store_aio test_store_records test_table
+    test_typed_json test_unique_keys test_unshareable_results test_waits test_weigher test_wsgi test_closed_loops
+    test_collection
 """.split()
 
 
