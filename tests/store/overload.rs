@@ -173,13 +173,13 @@ fn release_of_a_lost_claim_overtakes_other_calls() {
     });
 }
 
-/// A request with a UUID claims a second record before its lease gets heartbeats.
+/// A request with a UUID claims a second record after its key has been granted.
 #[cfg(feature = "http")]
 #[test]
-fn granted_request_overtakes_other_calls_before_its_lease_expires() {
+fn granted_request_overtakes_other_calls() {
     let distant = Distant::new();
     let flaky = Flaky::wrap(distant.store.clone());
-    let table = options().lease(SHORT_TIMEOUT).heartbeat(false).over(flaky.clone()).unwrap();
+    let table = options().over(flaky.clone()).unwrap();
     let server = onceflight::http::Idempotency::builder().over(table);
     with_readers(&*distant.store, |reads| {
         let overtakes = |attempt| {

@@ -17,11 +17,6 @@ pub(crate) struct Lease {
 }
 
 impl Lease {
-    /// Returns a lease that was requested at `sent`, and has no heartbeats.
-    pub fn granted(sent: Timestamp, duration: Option<Duration>) -> Self {
-        Self { duration, expires_at: Self::expiry(sent, duration), heartbeat_until: 0 }
-    }
-
     /// Returns the earliest expiry of a lease that was requested at `sent`.
     pub fn expiry(sent: Timestamp, duration: Option<Duration>) -> Timestamp {
         after(sent, duration.unwrap_or(FOREVER))

@@ -82,6 +82,13 @@ fn call_that_has_made_a_request_is_due_at_its_deadline() {
     }
 }
 
+#[test]
+fn second_request_of_a_settlement_is_due_at_once() {
+    let deadline = test_deadline();
+    drop(numbered(1).get(deadline).unwrap());
+    assert!(overtakes(LATE_SETTLEMENT, deadline));
+}
+
 /// Returns whether a call that gets no slot ever waits for less than one and a half timeouts. A
 /// loaded machine can only lengthen a wait.
 fn ends_at_its_deadline(pool: &Pool<usize>, priority: Priority) -> bool {
