@@ -19,14 +19,13 @@ use test_support::{TempDir, temp_dir};
 use crate::deployment::Disk;
 use server::{Caller, Outcome, Server, Settings};
 
-/// The store can serve between 6 and 33 new keys a second, depending on the caller.
-const OVERLOAD_RATE: u32 = 60;
+/// The calls a second after the overload.
 const LOW_RATE: u32 = 2;
-/// The overload consists of periods of six seconds, each of which must have successful calls.
+/// The overload consists of periods, each of which must have successful calls.
 const PERIODS: usize = 5;
-const CALLS_PER_PERIOD: usize = 6 * OVERLOAD_RATE as usize;
-const MIN_SERVED_PER_PERIOD: usize = 12;
-const CALLS_AFTER_RECOVERY: usize = 10;
+const PERIOD_SECONDS: u32 = 6;
+const MIN_EXECUTIONS_PER_PERIOD: usize = 12;
+const CALLS_AFTER_RECOVERY: u32 = 10;
 const LONG_JOBS: usize = 3;
 /// These calls open the connections before the store becomes slow.
 const WARM_UP_CALLS: usize = 32;
@@ -59,22 +58,24 @@ fn test(store: &str, caller: Caller) {
     let long_jobs = run.start_long_jobs();
 
     run.store.slow_down();
+    let rate = overload_rate(caller);
     let mut overload = Vec::new();
-    let served = [(); PERIODS].map(|()| {
-        let before = run.busy.count_served(&overload);
-        overload.extend(run.send(OVERLOAD_RATE, CALLS_PER_PERIOD));
-        run.busy.count_served(&overload) - before
+    let executions = [(); PERIODS].map(|()| {
+        let before = run.busy.executions.len();
+        overload.extend(run.send(rate, rate * PERIOD_SECONDS));
+        run.busy.executions.len() - before
     });
     run.send_until_answered(LOW_RATE, &overload);
     let recovered = run.send(LOW_RATE, CALLS_AFTER_RECOVERY);
     run.finish();
 
     let Run { busy, other, .. } = &run;
-    println!("rejections: {:#?}", busy.reasons);
-    println!("served in each period: {served:?}; rejected: {}", busy.rejected.len());
-    assert!(served.iter().all(|count| *count >= MIN_SERVED_PER_PERIOD), "calls stopped succeeding");
-    assert!(busy.rejected.len() >= CALLS_PER_PERIOD, "the store was not overloaded");
-    assert_eq!(busy.count_served(&recovered), CALLS_AFTER_RECOVERY, "the failures went on");
+    println!("executions in each period: {executions:?}; rejections: {:#?}", busy.reasons);
+    let least = executions.into_iter().min();
+    assert!(least >= Some(MIN_EXECUTIONS_PER_PERIOD), "calls stopped succeeding");
+    assert!(busy.has_served(&busy.executions), "a call failed although its work had run");
+    assert!(busy.rejected.len() > overload.len() / 5, "the store was not overloaded");
+    assert!(busy.has_served(&recovered), "the failures went on");
 
     let mut executed = HashSet::new();
     for key in busy.executions.iter().chain(&other.executions) {
@@ -91,6 +92,11 @@ fn test(store: &str, caller: Caller) {
     for outcome in busy.outcomes.values().chain(other.outcomes.values()) {
         assert!(!matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
     }
+}
+
+/// Returns a number of calls a second that is at least twice what any of the slow stores can serve.
+fn overload_rate(caller: Caller) -> u32 {
+    if caller == Caller::Tasks { 120 } else { 70 }
 }
 
 struct Run {
@@ -136,7 +142,7 @@ impl Run {
     }
 
     /// Starts calls at a fixed rate, whether or not the earlier ones have ended. Returns their keys.
-    fn send(&mut self, rate: u32, count: usize) -> Vec<String> {
+    fn send(&mut self, rate: u32, count: u32) -> Vec<String> {
         let keys: Vec<_> = (0..count).map(|_| new_key()).collect();
         let mut due = Instant::now();
         for key in &keys {
@@ -205,8 +211,7 @@ impl SlowStore {
                 // the table's workers instead.
                 let (connections, round_trip_ms) = match caller {
                     Caller::Threads | Caller::Wsgi => (4, 100),
-                    Caller::Tasks => (16, 300),
-                    Caller::Asgi | Caller::Proxy => (16, 150),
+                    Caller::Tasks | Caller::Asgi | Caller::Proxy => (16, 150),
                 };
                 // Each Memcached server would have a pool of its own, so only the first is used.
                 let url = servers.url.split(',').next().unwrap();

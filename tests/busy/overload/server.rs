@@ -120,8 +120,8 @@ impl Server {
         self.calls - self.outcomes.len()
     }
 
-    pub fn count_served(&self, keys: &[String]) -> usize {
-        keys.iter().filter(|key| self.outcomes.get(*key) == Some(&Outcome::Served)).count()
+    pub fn has_served(&self, keys: &[String]) -> bool {
+        keys.iter().all(|key| self.outcomes[key] == Outcome::Served)
     }
 
     fn send(&mut self, line: &str) {
