@@ -5,9 +5,8 @@ use std::time::Duration;
 use crate::contestant::{Bench, Entry, Retention, response};
 use crate::keys::{Short, uniform};
 use crate::library::RustTable;
-use crate::machine;
 use crate::plan::Plan;
-use crate::replay::{self, Instances};
+use crate::replay;
 use crate::report::{Report, Table};
 use crate::workers::{self, Turn};
 
@@ -17,11 +16,7 @@ const BATCH: u64 = 256;
 pub const FIRST_UNCACHED_KEY: u64 = 1 << 40;
 
 pub fn run(plan: &Plan, report: &mut Report) {
-    let max_power = match (plan.huge, plan.quick) {
-        (true, _) => 7,
-        (_, true) => 4,
-        _ => 6,
-    };
+    let max_power = if plan.quick { 4 } else { 6 };
     for power in 3..=max_power {
         measure(plan, report, 10u64.pow(power));
     }
@@ -38,7 +33,7 @@ pub fn entries(cached: u64) -> Vec<Entry<Short>> {
 
 /// Measures a new key and a replay of a random key, while `cached` results are cached.
 fn measure(plan: &Plan, report: &mut Report, cached: u64) {
-    let instances = fill_within_memory(entries(cached), cached);
+    let instances = replay::filled(entries(cached), cached);
     let any = uniform::<Short>(cached, 1 << 20, 6);
     let mut compare =
         |benchmark, title, excluded: &[&str], run: &dyn Fn(&dyn Bench<Short>) -> Turn| {
@@ -55,23 +50,6 @@ fn measure(plan: &Plan, report: &mut Report, cached: u64) {
     // These contestants cache every result here, so new keys would make them grow.
     let always_caching = ["quick_cache ttl", "moka", "moka ttl", "once_map"];
     compare("grow-cycle", "cycle of a new key", &always_caching, &new_keys);
-}
-
-/// Fills as many contestants as fit in memory together.
-fn fill_within_memory(entries: Vec<Entry<Short>>, cached: u64) -> Instances {
-    let mut instances = Instances::new();
-    let mut largest = 0;
-    for entry in entries {
-        let name = entry.name;
-        let before = machine::resident();
-        if machine::available_memory() < largest + largest / 2 {
-            println!("\nskipping {name} with {cached} keys: not enough memory");
-            continue;
-        }
-        instances.extend(replay::filled(vec![entry], cached));
-        largest = largest.max(machine::resident().saturating_sub(before));
-    }
-    instances
 }
 
 /// Runs one turn of cycles of uncached keys.

@@ -1,14 +1,13 @@
 //! A counting allocator that measures heap usage in the allocator's real block sizes.
 
 use std::alloc::{GlobalAlloc, Layout, System};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 /// The size of malloc's per-block header.
 const HEADER: i64 = 8;
 
 static COUNTING: AtomicBool = AtomicBool::new(false);
 static BYTES: AtomicI64 = AtomicI64::new(0);
-static CALLS: AtomicU64 = AtomicU64::new(0);
 
 /// Wraps the system allocator. While counting is off, it adds one atomic load per call.
 pub struct Counting;
@@ -50,20 +49,18 @@ fn record(block: *mut u8, sign: i64) {
         // SAFETY: `block` is a live allocation from malloc.
         let size = unsafe { libc::malloc_usable_size(block.cast()) } as i64 + HEADER;
         BYTES.fetch_add(sign * size, Ordering::Relaxed);
-        CALLS.fetch_add(u64::from(sign > 0), Ordering::Relaxed);
     }
 }
 
-/// Resets the counters and starts counting.
+/// Resets the counter and starts counting.
 pub fn count() {
     BYTES.store(0, Ordering::Relaxed);
-    CALLS.store(0, Ordering::Relaxed);
     COUNTING.store(true, Ordering::Relaxed);
 }
 
-/// Returns the net bytes allocated and the number of allocations since `count`.
-pub fn counted() -> (i64, u64) {
-    (BYTES.load(Ordering::Relaxed), CALLS.load(Ordering::Relaxed))
+/// Returns the net bytes allocated since `count`.
+pub fn counted() -> i64 {
+    BYTES.load(Ordering::Relaxed)
 }
 
 pub fn stop() {

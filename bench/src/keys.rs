@@ -12,11 +12,6 @@ pub trait Key: Copy + Eq + Hash + Send + Sync + 'static {
 pub type Short = [u8; 16];
 pub type Long = [u8; 64];
 
-/// The inverse of `Short::nth`.
-pub fn number(key: &Short) -> u64 {
-    u64::from_le_bytes(*key.last_chunk().expect("sixteen bytes"))
-}
-
 /// Spreads consecutive numbers over all bits. The factor is odd, so the mapping is a bijection.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 

@@ -75,14 +75,6 @@ impl<K: Key, S: BuildHasher + Sync> RustTable<K, S> {
     fn begin(&self, key: &K) -> Begin<'_, K, Value> {
         self.table.begin(key).expect("begin")
     }
-
-    /// Caches a response with its own TTL.
-    pub fn insert_with_ttl(&self, key: &K, value: Value, ttl: Duration) {
-        match self.begin(key) {
-            Begin::Lead(lead) => lead.complete_for(value, ttl).expect("complete_for"),
-            _ => panic!("the key is already cached"),
-        }
-    }
 }
 
 impl<K: Key, S: BuildHasher + Sync> Contestant<K> for RustTable<K, S> {
@@ -273,17 +265,6 @@ impl CTable {
         }
         assert!(!response.is_null(), "begin: {code}");
         Err(Handle { response, calls: &raw const self.calls })
-    }
-
-    /// Caches a response with its own TTL.
-    pub fn insert_with_ttl<K: Key>(&self, key: &K, value: &[u8], ttl: Duration) {
-        let Ok(lead) = self.begin(key) else { panic!("the key is already cached") };
-        let ttl = ttl.as_millis() as u64;
-        // SAFETY: the table lives as long as `self`, and `value` is borrowed for the call.
-        let code = unsafe {
-            (self.calls.complete_for)(self.table, lead, 200, value.as_ptr(), value.len(), ttl)
-        };
-        assert_eq!(code, ONCEFLIGHT_OK);
     }
 }
 

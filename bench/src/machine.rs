@@ -25,22 +25,6 @@ fn allowed() -> Vec<usize> {
     (0..libc::CPU_SETSIZE as usize).filter(|core| unsafe { libc::CPU_ISSET(*core, &set) }).collect()
 }
 
-/// Returns the resident memory of this process, in bytes.
-pub fn resident() -> u64 {
-    let text = fs::read_to_string("/proc/self/statm").expect("/proc/self/statm");
-    let pages: u64 = text.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("pages");
-    // SAFETY: `sysconf` has no preconditions.
-    pages * unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64
-}
-
-/// Returns the machine's available memory, in bytes.
-pub fn available_memory() -> u64 {
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
-    let kib = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
-    kib.map_or(u64::MAX, |kib| kib << 10)
-}
-
 /// Pins this thread to one core.
 pub fn pin(core: usize) {
     // SAFETY: a zeroed `cpu_set_t` is a valid empty set, and `core` comes from `cores`.
@@ -62,35 +46,6 @@ pub fn time(clock: libc::clockid_t) -> Duration {
     // SAFETY: `time` is valid for writes.
     assert_eq!(unsafe { libc::clock_gettime(clock, &raw mut time) }, 0);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
-}
-
-/// Returns this thread's numbers of voluntary and involuntary context switches.
-pub fn switches() -> (u64, u64) {
-    // SAFETY: a zeroed `rusage` is valid, and the pointer is valid for writes.
-    let usage = unsafe {
-        let mut usage: libc::rusage = std::mem::zeroed();
-        assert_eq!(libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage), 0);
-        usage
-    };
-    (usage.ru_nvcsw as u64, usage.ru_nivcsw as u64)
-}
-
-pub fn thread_id() -> i32 {
-    // SAFETY: `gettid` has no preconditions.
-    unsafe { libc::gettid() }
-}
-
-/// Returns `true` if a thread of this process is blocked.
-pub fn is_blocked(thread: i32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/self/task/{thread}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('S'))
-}
-
-/// Returns the number of runnable threads on the machine, including this one.
-pub fn runnable() -> u64 {
-    let stat = fs::read_to_string("/proc/stat").expect("/proc/stat");
-    let running = stat.lines().find_map(|line| line.strip_prefix("procs_running "));
-    running.and_then(|count| count.trim().parse().ok()).unwrap_or(1)
 }
 
 /// Measures the time to move a cache line between two cores, in ns. A hypervisor can migrate

@@ -2,14 +2,12 @@
 
 mod baselines;
 mod bursts;
-mod cache_misses;
 mod calls;
 mod contestant;
 mod cycle;
 mod delay;
 mod eviction;
 mod executor;
-mod expiry;
 mod full_table;
 mod growth;
 mod guard;
@@ -17,7 +15,6 @@ mod heap;
 mod hit_ratio;
 mod idle;
 mod indirect;
-mod instructions;
 mod keys;
 mod library;
 mod load;
@@ -28,12 +25,10 @@ mod plan;
 mod replay;
 mod report;
 mod rounds;
-mod session;
 mod stampede;
 #[cfg(feature = "store")]
 mod store;
 mod threads;
-mod wake;
 mod workers;
 
 use std::path::PathBuf;
@@ -49,7 +44,7 @@ use report::Report;
 static HEAP: heap::Counting = heap::Counting;
 
 const HELP: &str = "\
-bench [--rounds N] [--quick] [--huge] [--json FILE] [--traces FOLDER] BENCHMARK...
+bench [--rounds N] [--quick] [--json FILE] [--traces FOLDER] BENCHMARK...
 
 Measures onceflight and its peers in interleaved rounds. The benchmarks are:
   stampede      backend calls and latency when up to 512 threads request one key
@@ -57,8 +52,6 @@ Measures onceflight and its peers in interleaved rounds. The benchmarks are:
   threads       begin and complete on 1, 2 and 4 threads
   replay        replays of 1,000 cached results
   calls         hits and misses of run, run_async and run_async_scoped, and hits of get
-  zipf          replays of a million cached results, with Zipf-distributed keys
-  size          replays through the C ABI, by the size of the response
   hit-ratio     the hit ratio of a full table, with Zipf-distributed keys
   revisits      the hit ratio of recent results in a small table that also has popular ones
   traces        the hit ratio of a full table, on the traces of --traces
@@ -66,30 +59,21 @@ Measures onceflight and its peers in interleaved rounds. The benchmarks are:
   stale-hit     replays of fresh results, with and without stale_for
   hot-key       replays of a single key on two threads
   bursts        the slowest bursts of hits on a single key while the cores are busy
-  wake          the time from complete until the last of 64 or 512 followers wakes
   delay         the time from the end of the work until a follower returns, on idle and busy cores
-  load          throughput of 64 threads with Zipf-distributed keys and 50 us of work
   memory        heap bytes per cached result and per key in flight
-  rss           resident bytes per cached result
   growth        new keys and replays with a thousand to a million cached results
-  misses        CPU cache misses per request with 100,000 cached results (needs valgrind)
-  expiry        the slowest begin while a million results expire
   idle          CPU time of an idle table with 10 million keys and one expiry per second
   eviction      the slowest insertion while a 16 MiB result enters a full table
-  count         allocations and instructions per cycle (needs valgrind)
-  session       the time and memory that sessions add to a write, and their snapshots
   all           all of the above, and the store benchmarks if they are built
   guard         the ratios to peers that guard.sh compares with the previous release
 
 With --features stores:
   leader        latency of new keys and replays in each store, against bare statements
   follower      latency until a follower in another process receives the result
-  store         throughput, tail latency and round trips, on 1 and 8 threads
 
 Options:
   --rounds N    the number of quiet rounds per benchmark (default: 9)
   --quick       shorter measurements with fewer keys; noisy rounds are reported too
-  --huge        adds 10 million keys to growth, as memory allows, and 4,096 followers to wake
   --json FILE   appends one JSON line per measurement
   --traces FOLDER  reads traces from the folder's *.u32 files, arrays of little-endian keys
 ";
@@ -102,8 +86,6 @@ const BENCHMARKS: &[(&str, Benchmark)] = &[
     ("threads", threads::run),
     ("replay", replay::hot),
     ("calls", calls::run),
-    ("zipf", replay::zipf),
-    ("size", replay::size),
     ("hit-ratio", hit_ratio::zipf),
     ("revisits", hit_ratio::revisits),
     ("traces", hit_ratio::traces),
@@ -111,20 +93,11 @@ const BENCHMARKS: &[(&str, Benchmark)] = &[
     ("stale-hit", replay::with_stale_for),
     ("hot-key", replay::single_key),
     ("bursts", bursts::run),
-    ("wake", wake::run),
     ("delay", delay::run),
-    ("load", load::run),
     ("memory", memory::run),
-    ("rss", memory::rss),
     ("growth", growth::run),
-    ("misses", cache_misses::run),
-    ("expiry", expiry::run),
     ("idle", idle::run),
     ("eviction", eviction::run),
-    ("count", instructions::run),
-    ("session", session::run),
-    #[cfg(feature = "store")]
-    ("store", store::run),
     #[cfg(feature = "store")]
     ("leader", store::leader),
     #[cfg(feature = "store")]
@@ -150,7 +123,7 @@ struct Options {
 
 fn parse() -> Result<Options, lexopt::Error> {
     let mut options = Options {
-        plan: Plan { rounds: 0, quick: false, huge: false, traces: Vec::new() },
+        plan: Plan { rounds: 0, quick: false, traces: Vec::new() },
         json: None,
         benchmarks: Vec::new(),
         guard: false,
@@ -160,7 +133,6 @@ fn parse() -> Result<Options, lexopt::Error> {
         match arg {
             Arg::Long("rounds") => options.plan.rounds = parser.value()?.parse()?,
             Arg::Long("quick") => options.plan.quick = true,
-            Arg::Long("huge") => options.plan.huge = true,
             Arg::Long("json") => options.json = Some(parser.value()?.string()?),
             Arg::Long("traces") => {
                 let folder = PathBuf::from(parser.value()?);
@@ -172,24 +144,7 @@ fn parse() -> Result<Options, lexopt::Error> {
                 std::process::exit(0);
             }
             Arg::Value(name) if name == "guard" => options.guard = true,
-            // Internal: the child process that `count` runs under callgrind.
-            Arg::Value(name) if name == "spin" => {
-                let (name, size) = (parser.value()?.string()?, parser.value()?.string()?);
-                instructions::run_cycles(&name, &size, parser.value()?.parse()?)?;
-                std::process::exit(0);
-            }
-            // Internal: the child process that `misses` runs under callgrind.
-            Arg::Value(name) if name == "touch" => {
-                cache_misses::run_requests(&parser.value()?.string()?)?;
-                std::process::exit(0);
-            }
-            // Internal: the child process of `memory`.
-            Arg::Value(name) if name == "resident" => {
-                let name = parser.value()?.string()?;
-                memory::resident(&name, parser.value()?.parse()?)?;
-                std::process::exit(0);
-            }
-            // Internal: the child process of `store`.
+            // Internal: the child process of `follower`.
             #[cfg(feature = "store")]
             Arg::Value(name) if name == "follow" => {
                 store::follow(&parser.value()?.string()?);

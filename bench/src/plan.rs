@@ -6,8 +6,6 @@ pub struct Plan {
     pub rounds: usize,
     /// Makes measurements shorter and reports noisy rounds too, as a smoke test.
     pub quick: bool,
-    /// Adds the largest sizes, which need much more memory and time.
-    pub huge: bool,
     /// The keys of each recorded trace, in the order of their requests.
     pub traces: Vec<Vec<u32>>,
 }

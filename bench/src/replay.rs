@@ -1,10 +1,10 @@
-//! Replays of cached results: one key, 1,000 hot keys, and a Zipf distribution over a million.
+//! Replays of cached results: one key, and 1,000 hot keys.
 
 use std::time::Duration;
 
 use crate::contestant::{Bench, Entry, RESPONSE, Retention};
-use crate::keys::{Key, Short, Zipf, uniform};
-use crate::library::{CTable, RustTable};
+use crate::keys::{Key, Short, uniform};
+use crate::library::RustTable;
 use crate::peers::{DashMapOfCells, Moka, Once, QuickCache, QuickCacheTtl};
 use crate::plan::{self, Plan};
 use crate::report::{Report, Table};
@@ -54,50 +54,6 @@ pub fn with_stale_for(plan: &Plan, report: &mut Report) {
 /// Returns the key sequences of two threads.
 pub fn hot_sequences() -> [Vec<Short>; 2] {
     [1, 2].map(|seed| uniform(HOT, 1 << 14, seed))
-}
-
-pub fn zipf(plan: &Plan, report: &mut Report) {
-    let keys: u64 = if plan.quick { 100_000 } else { 1_000_000 };
-    let distribution = Zipf::new(keys as usize, 0.99);
-    let sequences = [distribution.keys::<Short>(1 << 21, 3), distribution.keys(1 << 21, 4)];
-    let instances = filled(entries(keys), keys);
-    for threads in [1, 2] {
-        let title = format!("replay, zipf 0.99 over {keys} keys, {}", plan::threads(threads));
-        measure_and_report(
-            plan,
-            report,
-            &instances,
-            &sequences,
-            ("replay-zipf", &title, threads, keys),
-        );
-    }
-}
-
-/// A replay through the C ABI returns a reference, so its cost should not depend on the size.
-pub fn size(plan: &Plan, report: &mut Report) {
-    const KEYS: u64 = 16;
-    let keys = uniform::<Short>(KEYS, 1 << 12, 5);
-    let sizes = [("64 B", 64), ("4 KiB", 4 << 10), ("64 KiB", 64 << 10)];
-    let instances: Vec<(&str, Box<dyn Bench<Short>>)> = sizes
-        .map(|(name, size)| {
-            let table: Box<dyn Bench<Short>> = Box::new(CTable::new(Retention::For(TTL)));
-            table.fill(0, KEYS, &vec![7; size]);
-            (name, table)
-        })
-        .into();
-    let names = instances.iter().map(|(name, _)| *name).collect();
-    let rounds =
-        workers::compare(plan, names, |contestant| replays(&*instances[contestant].1, &[&keys]));
-    let table = Table {
-        benchmark: "replay-size",
-        title: "replay through the C ABI by the response's size, 1 thread",
-        unit: "ns",
-        threads: 1,
-        n: KEYS,
-        figure: 0,
-        against: &["64 B"],
-    };
-    report.table(&rounds, &table);
 }
 
 /// Returns the contestants that can cache, both with and without a TTL where possible.
