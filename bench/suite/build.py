@@ -69,7 +69,7 @@ def run(workspace: Workspace, names: list[str], lib_dir: Path | None) -> None:
         if lib_dir is None:
             execute(*cargo, "--package", "onceflight-c", "--no-default-features", "--features", "full")
         shutil.copy((lib_dir or TARGET / profile) / "libonceflight.so", built)
-        if "job" in names or "proxy" in names:
+        if product_parts & {"job", "proxy", "overload"}:
             if lib_dir is None:
                 execute(*cargo, "--features", "cli", "--bin", "onceflight")
             shutil.copy((lib_dir or TARGET / profile) / "onceflight", built)

@@ -6,6 +6,7 @@ import signal
 import sys
 from pathlib import Path
 
+from bench.overload import contest
 from bench.payments import load
 from bench.suite import followers, footprint, job, languages, parts, proxy
 from bench.suite.rounds import Recorder
@@ -22,6 +23,7 @@ PARTS = {
     "job": job.measure,
     "proxy": proxy.measure,
     "payments": load.measure,
+    "overload": contest.measure,
 }
 
 if __name__ == "__main__":

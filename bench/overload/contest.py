@@ -1,0 +1,118 @@
+"""Runs all contestants at once, because they mostly wait. Each has its own process, connections and relay."""
+
+from __future__ import annotations
+
+import asyncio
+import multiprocessing
+import os
+import sys
+import tempfile
+import traceback
+from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
+
+from sqlalchemy import NullPool, create_engine, make_url
+
+from bench.overload import callers, load
+from bench.overload.callers import Call, Store
+from bench.payments.relay import Relay
+from bench.suite.proxy import Proxies
+from bench.suite.rounds import Recorder
+from bench.suite.servers import Server
+from onceflight import Table
+
+# docs/benchmarks/services.md states these parameters.
+STORES = ("postgres", "redis")
+ROUND_TRIP_SECONDS = 0.25
+THREAD_CONNECTIONS = 4
+"""A small pool keeps the number of waiting threads in the hundreds."""
+ASYNC_CONNECTIONS = 16
+"""This is the default. Each of a table's 16 workers can have a connection, so async calls queue for the workers."""
+PROXY_FLAGS = ("--wait-ms", str(1000 * callers.TIMEOUT), "--ttl", f"{callers.TTL}s")
+
+# Measures a contestant by the given schedule.
+Contestant = Callable[[load.Schedule], list[load.Figure]]
+
+
+class Backend(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_POST(self) -> None:
+        callers.work()
+        self.send_response_only(200)
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+
+class BackendServer(ThreadingHTTPServer):
+    # The default of 5 would delay the proxies' connections by a retransmission.
+    request_queue_size = 1024
+
+
+def measure(recorder: Recorder) -> None:
+    create_tables()
+    backend = start_backend()
+    contestants: dict[tuple[str, str], Contestant] = {}
+    for (kind, name), open_caller in callers.IN_PYTHON.items():
+        store = distant_store(kind, THREAD_CONNECTIONS if name.endswith("threads") else ASYNC_CONNECTIONS)
+        contestants[kind, name] = partial(run, partial(open_caller, store), store.connections, None)
+    program = recorder.workspace.built / "onceflight"
+    with tempfile.TemporaryDirectory() as directory, Proxies(Path(directory), program) as proxies:
+        for kind in STORES:
+            store = distant_store(kind, ASYNC_CONNECTIONS)
+            proxy = proxies.onceflight(backend, "--store", store.table_url, *PROXY_FLAGS)
+            client = partial(callers.proxy_client, proxy.port)
+            contestants[kind, "onceflight proxy"] = partial(run, client, store.connections, proxy.pid)
+        run_all(recorder, contestants)
+
+
+def run_all(recorder: Recorder, contestants: dict[tuple[str, str], Contestant]) -> None:
+    schedule = load.QUICK if recorder.workspace.quick else load.FULL
+    # A forked process would inherit the relays' sockets, and the memory of this one.
+    with ProcessPoolExecutor(len(contestants), multiprocessing.get_context("spawn")) as processes:
+        running = {key: processes.submit(contestant, schedule) for key, contestant in contestants.items()}
+    for (kind, name), finished in running.items():
+        if error := finished.exception():
+            print(f"{name} failed on {kind}:", *traceback.format_exception(error), flush=True)
+            continue
+        for figure in finished.result():
+            recorder.record_count(f"overload-{kind}-{figure.name}", name, figure.load, figure.unit, figure.value)
+    if any(finished.exception() for finished in running.values()):
+        sys.exit("a contestant failed")
+
+
+def run(
+    open_caller: Callable[[], Call], connections: int, proxy_pid: int | None, schedule: load.Schedule
+) -> list[load.Figure]:
+    """This is the entry point of a contestant's process."""
+    return asyncio.run(load.measure(open_caller(), connections, proxy_pid or os.getpid(), schedule))
+
+
+def server_url(kind: str) -> str:
+    return os.environ[f"ONCEFLIGHT_TEST_{kind.upper()}"]
+
+
+def create_tables() -> None:
+    """Creates the tables in Postgres without a relay, behind which that would exceed the timeout."""
+    postgres = Store(server_url("postgres"), connections=1)
+    with Table(postgres.url) as table:
+        table.run("first key", callers.work)
+    with create_engine(postgres.engine_url, poolclass=NullPool).begin() as connection:
+        connection.execute(callers.SCHEMA)
+
+
+def distant_store(kind: str, connections: int) -> Store:
+    server = make_url(server_url(kind))
+    assert server.port is not None, "the private servers have no default ports"
+    return Store(str(server.set(port=Relay(server.port, ROUND_TRIP_SECONDS).port)), connections)
+
+
+def start_backend() -> Server:
+    """Starts the proxies' backend, which runs until the process exits."""
+    server = BackendServer(("127.0.0.1", 0), Backend)
+    Thread(target=server.serve_forever, daemon=True).start()
+    return Server(os.getpid(), server.server_port)
