@@ -30,8 +30,8 @@ STORES = ("postgres", "redis")
 ROUND_TRIP_SECONDS = 0.25
 THREAD_CONNECTIONS = 4
 """A small pool keeps the number of waiting threads in the hundreds."""
-ASYNC_CONNECTIONS = 16
-"""This is the default. Each of a table's 16 workers can have a connection, so async calls queue for the workers."""
+ASYNC_CONNECTIONS = 8
+"""A table's 16 workers then get a connection within a few round trips, so async calls queue for the workers."""
 PROXY_FLAGS = ("--wait-ms", str(1000 * callers.TIMEOUT), "--ttl", f"{callers.TTL}s")
 
 # Measures a contestant by the given schedule.
