@@ -13,9 +13,9 @@ fn keep_responding(pool: &Pool<usize>) {
     pool.state.lock().responded_at = from_now(Duration::from_secs(3600));
 }
 
-/// Returns whether the deadline of a late call is extended when `end` gives it the pool's only slot.
+/// Returns whether the deadline of a late call is extended when it gets the pool's only slot.
 #[cfg(feature = "servers")]
-fn is_late_call_extended(end: impl Fn(Pooled<'_, usize>)) -> bool {
+fn is_late_call_extended(has_connection: bool) -> bool {
     // On a loaded machine, the call can time out before it gets the slot.
     let attempt = || {
         let pool = numbered(1);
@@ -28,7 +28,11 @@ fn is_late_call_extended(end: impl Fn(Pooled<'_, usize>)) -> bool {
             while pool.state.lock().waiters.is_empty() && !late.is_finished() {
                 thread::yield_now();
             }
-            end(held);
+            if has_connection {
+                drop(held);
+            } else {
+                held.discard();
+            }
             late.join().unwrap().ok()
         })
     };
@@ -38,13 +42,13 @@ fn is_late_call_extended(end: impl Fn(Pooled<'_, usize>)) -> bool {
 #[cfg(feature = "servers")]
 #[test]
 fn open_connection_extends_the_deadline_of_a_late_call() {
-    assert!(is_late_call_extended(|held| drop(held)));
+    assert!(is_late_call_extended(true));
 }
 
 #[cfg(feature = "servers")]
 #[test]
 fn slot_without_a_connection_extends_no_deadline() {
-    assert!(!is_late_call_extended(|held| held.discard()));
+    assert!(!is_late_call_extended(false));
 }
 
 #[test]
