@@ -5,7 +5,9 @@ import threading
 from unittest import mock
 
 import test_asgi
+
 from onceflight._http_middleware import LeadKeeper
+
 from stores import PATIENCE
 
 CONCURRENT_CLAIMS = 16

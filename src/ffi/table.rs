@@ -134,7 +134,8 @@ pub unsafe extern "C" fn onceflight_table_close_wait(
 ///
 /// Every other call on the table must have returned or be blocked. Blocked calls return
 /// ONCEFLIGHT_E_CLOSED. An SQLite file is closed on return, unless another table or connection, in
-/// any process, uses the file.
+/// any process, uses the file. A background thread may close the connections to a server shortly
+/// afterwards.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_table_free(table: *mut onceflight_table) {
     cleanup_entry(|| {

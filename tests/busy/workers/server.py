@@ -1,4 +1,4 @@
-"""The server of the overload tests, which starts a call for each command. ../overload/server.rs describes its protocol."""
+"""The server of the overload tests. ../overload/server.rs describes its protocol."""
 
 import asyncio
 import io
