@@ -17,8 +17,8 @@ mutate unsent-claim-is-released store claim_that_was_never_sent_is_not_released 
     's/trace\.queued_for\.is_none\(\)/$& \&\& false/'
 mutate custom-store-gets-no-release store custom_store_that_has_claimed_elsewhere_gets_a_release $query \
     's/store::uses_only_pools\(&\*shared\.store\)/($& || true)/'
-mutate review-of-a-grant-queues store granted_request_overtakes_other_calls $query \
-    's/(Claimed::Lead\(_\))( => Priority::URGENT)/$1 if false$2/'
+mutate review-of-a-grant-queues store granted_request::of_a_thread_overtakes_other_calls $query 's/if self\.blocks\(\)/$& \&\& false/'
+mutate async-review-overtakes store granted_request::of_a_task_keeps_its_place $query 's/if self\.blocks\(\)/$& || true/'
 mutate release-queues-behind-other-calls store release_of_a_lost_claim_overtakes_other_calls \
     src/idempotency/leases/housekeeper.rs 's/Priority::URGENT/Priority::Ordinary/'
 mutate busy-node-is-suspected store busy_node_of_a_cluster_is_not_suspected_of_a_failover src/store/redis/servers.rs \

@@ -175,26 +175,54 @@ fn release_of_a_lost_claim_overtakes_other_calls() {
 
 /// A request with a UUID claims a second record after its key has been granted.
 #[cfg(feature = "http")]
-#[test]
-fn granted_request_overtakes_other_calls() {
-    let distant = Distant::new();
-    let flaky = Flaky::wrap(distant.store.clone());
-    let table = options().over(flaky.clone()).unwrap();
-    let server = onceflight::http::Idempotency::builder().over(table);
-    with_readers(&*distant.store, |reads| {
-        let overtakes = |attempt| {
-            let request = http::Request::post("/pay")
-                .header("idempotency-key", format!("00000000-0000-4000-8000-{attempt:012}"))
-                .header("authorization", "Bearer customer");
-            let order = server.identify(&request.body("").unwrap()).unwrap().unwrap();
-            let (claims, before) = (flaky.ended(Operation::Claim), reads());
-            let _begun = server.begin(&order).unwrap();
-            assert_eq!(flaky.ended(Operation::Claim), claims + 2);
-            // Only the first claim waits for the whole queue.
-            reads() - before < READERS * 3 / 2
+mod granted_request {
+    use onceflight::http::{Idempotency, Keyed};
+
+    use super::*;
+
+    /// Returns whether `begin` ever gets its lead after only one wait for the whole queue.
+    fn waits_once(
+        attempts: usize,
+        begin: impl Fn(&Idempotency, &Keyed, &dyn Fn() -> u64) -> u64,
+    ) -> bool {
+        let distant = Distant::new();
+        let flaky = Flaky::wrap(distant.store.clone());
+        let server = Idempotency::builder().over(options().over(flaky.clone()).unwrap());
+        let mut has_waited_once = false;
+        with_readers(&*distant.store, |reads| {
+            has_waited_once = (0..attempts).any(|attempt| {
+                let request = http::Request::post("/pay")
+                    .header("idempotency-key", format!("00000000-0000-4000-8000-{attempt:012}"))
+                    .header("authorization", "Bearer customer");
+                let order = server.identify(&request.body("").unwrap()).unwrap().unwrap();
+                let (claims, before) = (flaky.ended(Operation::Claim), reads());
+                let reads_at_grant = begin(&server, &order, reads);
+                assert_eq!(flaky.ended(Operation::Claim), claims + 2);
+                reads_at_grant - before < READERS * 3 / 2
+            });
+        });
+        has_waited_once
+    }
+
+    #[test]
+    fn of_a_thread_overtakes_other_calls() {
+        assert!(waits_once(ATTEMPTS, |server, order, reads| {
+            let _lead = server.begin(order).unwrap();
+            reads()
+        }));
+    }
+
+    #[test]
+    fn of_a_task_keeps_its_place() {
+        // A loaded machine can delay the readers too, so that the queue is short.
+        let waits_again = |_| {
+            !waits_once(1, |server, order, reads| {
+                let _lead = pollster::block_on(server.begin_async(order)).unwrap();
+                reads()
+            })
         };
-        assert!((0..ATTEMPTS).any(overtakes));
-    });
+        assert!((0..ATTEMPTS).any(waits_again));
+    }
 }
 
 #[test]

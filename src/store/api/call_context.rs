@@ -69,9 +69,10 @@ pub(in crate::store) fn has_begun(deadline: Instant) -> bool {
     BEGUN.get() == Some(deadline)
 }
 
-/// Returns whether a store that last responded at this time counts as busy, rather than silent.
-pub(in crate::store) fn is_recent(responded_at: Timestamp) -> bool {
-    responded_at != 0 && !clock::passed(responded_at + clock::span(GRACE_PERIOD))
+/// Returns whether an event lies within the last [`GRACE_PERIOD`], and thus still describes the
+/// store's condition. A time of 0 means that the event has never happened.
+pub(in crate::store) fn is_recent(time: Timestamp) -> bool {
+    time != 0 && !clock::passed(time + clock::span(GRACE_PERIOD))
 }
 
 /// Whether a call may overtake others that wait for a connection, because a lease runs meanwhile.

@@ -86,11 +86,24 @@ fn call_that_has_made_a_request_is_due_at_its_deadline() {
     }
 }
 
-#[test]
-fn second_request_of_a_settlement_is_due_at_once() {
+/// Returns whether the second request of a settlement overtakes an ordinary call, after the pool has
+/// served a call with `earlier_deadline`.
+fn settlement_overtakes_after(earlier_deadline: Instant) -> bool {
     let deadline = test_deadline();
     drop(numbered(1).get(deadline).unwrap());
-    assert!(overtakes(LATE_SETTLEMENT, deadline));
+    let mut waiters = Waiters::default();
+    waiters.join(earlier_deadline, false);
+    waiters.pop_next(false);
+    waiters.join(deadline + SHORT, false);
+    let second = call_context::with_priority(LATE_SETTLEMENT, || waiters.join(deadline, false));
+    Arc::ptr_eq(&waiters.pop_next(false).unwrap(), &second)
+}
+
+#[test]
+fn second_request_of_a_settlement_overtakes_only_after_a_late_call() {
+    assert!(!settlement_overtakes_after(test_deadline()));
+    // On a loaded machine, the late call may no longer be recent.
+    assert!((0..10).any(|_| settlement_overtakes_after(Instant::now())));
 }
 
 /// Returns whether a call that gets no slot ever waits for less than one and a half timeouts. A
