@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use super::SqlStatement;
 use crate::error::Error;
+use crate::store::net::stream::extended;
 use crate::store::pool::ConnectionFailure;
 
 /// How long a non-waiting claim retries while another transaction holds the row lock. The timeout
@@ -102,17 +103,18 @@ impl RetryPolicy {
         statement: SqlStatement,
         mut attempt: impl FnMut() -> Result<T, SqlFault>,
     ) -> Result<T, SqlFault> {
+        // The pool may have given a late call more time. If the retries ended earlier, the last lock
+        // timeout of a table that has just been unlocked would be reported as a locked key.
+        let deadline = extended(self.deadline);
         let until = match statement {
-            _ if self.no_wait => self.deadline.min(Instant::now() + NO_WAIT_LOCK_TIMEOUT),
-            _ if statement.is_claim_step() => {
-                self.deadline.min(Instant::now() + CLAIM_LOCK_TIMEOUT)
-            }
-            _ => self.deadline,
+            _ if self.no_wait => deadline.min(Instant::now() + NO_WAIT_LOCK_TIMEOUT),
+            _ if statement.is_claim_step() => deadline.min(Instant::now() + CLAIM_LOCK_TIMEOUT),
+            _ => deadline,
         };
         let mut locked = None;
         loop {
             match attempt() {
-                Err(SqlFault::Conflict(_)) if Instant::now() < self.deadline => thread::yield_now(),
+                Err(SqlFault::Conflict(_)) if Instant::now() < deadline => thread::yield_now(),
                 Err(SqlFault::Locked(error)) if Instant::now() < until => locked = Some(error),
                 // If an earlier attempt found the row locked, the deadline probably expired while
                 // this attempt waited for the same lock. Report the lock error.
@@ -136,5 +138,20 @@ pub(in crate::store) fn send_until<T>(
             Err(SqlFault::Locked(_) | SqlFault::Conflict(_)) if Instant::now() < until => {}
             done => return Ok(done?),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::net::stream::extend;
+
+    #[test]
+    fn late_call_retries_a_locked_statement_in_its_extra_time() {
+        let deadline = Instant::now();
+        extend(deadline, deadline + Duration::from_secs(3600));
+        let mut replies = [Err(SqlFault::Locked(Error::store("locked"))), Ok(())].into_iter();
+        let policy = RetryPolicy::until(deadline);
+        assert!(policy.send(SqlStatement::Look, || replies.next().unwrap()).is_ok());
     }
 }
