@@ -198,11 +198,13 @@ def build_together(changes: Changes) -> dict[Mutation, str]:
     while True:
         files, changes = join(changes)
         write(files)
-        programs: dict[str, str] = {}
+        # The library and the command have the same target name, so the cargo command is part of the key.
+        keys = {mutation: (SUITES[mutation.suite].build, mutation.target) for mutation in changes}
+        programs: dict[tuple[str, str], str] = {}
         try:
-            for mutation in changes:
-                programs[mutation.target] = programs.get(mutation.target) or build(mutation)
-            return {mutation: programs[mutation.target] for mutation in changes}
+            for mutation, key in keys.items():
+                programs[key] = programs.get(key) or build(mutation)
+            return {mutation: programs[key] for mutation, key in keys.items()}
         except CompileError as error:
             _, output, names = error.args
             if not names:

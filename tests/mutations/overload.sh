@@ -9,7 +9,7 @@ overdue() { mutate "$1" idempotency overdue_callers_are_rejected_only_after_one_
 overdue overdue-caller-is-never-rejected 's/if is_overdue && self\.shared/if false \&\& is_overdue \&\& self.shared/'
 overdue late-success-starts-rejections 's/if is_overdue && is_wasted/if is_overdue \&\& (is_wasted || true)/'
 mutate polling-follower-keeps-its-worker store polling_followers_leave_workers_for_new_keys \
-    src/idempotency/claim/attempt/watch.rs 's/if is_new/$& || true/'
+    src/idempotency/claim/attempt/watch.rs 's/Ok\(if is_new/$& || true/'
 
 # Claims and their releases.
 query=src/idempotency/claim/attempt/query.rs

@@ -256,20 +256,20 @@ fn busy_node_of_a_cluster_is_not_suspected_of_a_failover() {
 fn polling_followers_leave_workers_for_new_keys() {
     const FOLLOWERS: usize = 20;
     let servers = Servers::start("memcached", &[]);
-    let (proxies, url) = Proxy::for_url(&servers.url);
-    let leader = options().open(&servers.url).unwrap();
+    // With several servers, the relayed addresses would distribute the keys differently.
+    let direct_url = servers.url.split(',').next().unwrap();
+    let (mut proxies, url) = Proxy::for_url(direct_url);
+    let proxy = proxies.remove(0);
+    let leader = options().open(direct_url).unwrap();
     let table = options().open(&url).unwrap();
-    for proxy in &proxies {
-        proxy.delay_replies(ROUND_TRIP);
-    }
+    proxy.delay_replies(ROUND_TRIP);
     let keys = || (0..FOLLOWERS).map(|number| number.to_string());
     let _leads: Vec<_> = keys().map(|key| leader.begin(key).unwrap()).collect();
     let follow = |key| Task::waiting(table.request(&key).timeout(LONG).begin_async());
     let _followers: Vec<_> = keys().map(follow).collect();
 
-    let requests = || proxies.iter().map(Proxy::messages_received).sum::<u64>();
-    let before = requests();
-    wait_until("polls", || requests() > before + 10 * FOLLOWERS as u64);
+    let before = proxy.messages_received();
+    wait_until("polls", || proxy.messages_received() > before + 10 * FOLLOWERS as u64);
     let begun = pollster::block_on(table.request("new").timeout(MAX_WAIT).begin_async());
     assert!(matches!(begun, Ok(StoreBegin::Lead(_))));
 }
