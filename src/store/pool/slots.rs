@@ -251,7 +251,7 @@ impl<C: Poolable> Slots<C> {
                 "all connections to the store were in use until the deadline; raise ?max_connections= in its URL, or the timeout",
             ),
             _ => Error::store(
-                "the store did not respond in time to earlier calls, which held all connections; check whether it is running, or overloaded",
+                "earlier calls held all connections until the deadline, and got no reply; check that the store is running and reachable, and that its name resolves",
             ),
         }
     }

@@ -137,7 +137,7 @@ fn error_distinguishes_a_busy_pool_from_a_silent_server() {
     drop(pool.get(test_deadline()).unwrap());
     let _held = pool.get(test_deadline()).unwrap();
     let silent = pool.get(Instant::now()).err().unwrap();
-    assert!(!silent.is_busy() && silent.to_string().contains("did not respond"), "{silent}");
+    assert!(!silent.is_busy() && silent.to_string().contains("no reply"), "{silent}");
 
     keep_responding(&pool);
     let busy = pool.get(Instant::now()).err().unwrap();
