@@ -49,7 +49,7 @@ from .sessions import SessionResponse, Sessions, SessionStats
 from .statements import sql
 from .table import Stats, Table
 
-__version__ = "0.1.10"
+__version__ = "0.1.11"
 library_version: str = _lib.version_string().decode()
 
 __all__ = [
