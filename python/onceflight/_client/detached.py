@@ -8,12 +8,12 @@ stops waiting. A request that may be resent is not detached: it ends with its ca
 from __future__ import annotations
 
 import sys
-import threading
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from typing import TYPE_CHECKING, Any, Awaitable, Callable, Coroutine, List, Optional, cast
 
+from .._common.green_threads import DetachedThread
 from .._common.loops import run_blocking, sleep, spawn
 
 if TYPE_CHECKING:
@@ -118,5 +118,5 @@ def start_thread(name: str, run: Callable[[], None]) -> None:
     context = copy_context()
     if not sys.is_finalizing():
         with suppress(RuntimeError):
-            return threading.Thread(target=context.run, args=[run], name=name, daemon=True).start()
+            return DetachedThread(target=context.run, args=[run], name=name, daemon=True).start()
     context.run(run)

@@ -1,0 +1,38 @@
+"""An application's tests may replace ``threading.Thread`` with a mock, which affects the whole process."""
+
+from threading import Event
+from unittest import mock
+
+import pytest
+
+from onceflight import Table, dedupe
+from onceflight._client.detached import start_thread
+from onceflight._once.scheduler import Scheduler
+
+from support import PATIENCE
+
+
+@pytest.fixture(autouse=True)
+def mocked_thread():
+    with mock.patch("threading.Thread", side_effect=AssertionError("the package has used the application's mock")):
+        yield
+
+
+def test_background_generator_runs():
+    @dedupe(Table(), background=True)
+    def rows():
+        yield 1
+
+    assert list(rows()) == [1]
+
+
+def test_scheduler_of_heartbeats_runs():
+    has_run = Event()
+    Scheduler().add(has_run.set, 0)
+    assert has_run.wait(PATIENCE)
+
+
+def test_detached_request_runs():
+    has_run = Event()
+    start_thread("request", has_run.set)
+    assert has_run.wait(PATIENCE)
