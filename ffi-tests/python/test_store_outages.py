@@ -8,9 +8,11 @@ import gc
 import io
 import subprocess
 from contextlib import suppress
+from functools import partial
 from wsgiref.util import setup_testing_defaults
 
 import pytest
+from test_closed_tables import assert_freed, references_to
 
 from onceflight import Lead, NothingHappened, NotKept, Stale, StoreFailed, Table, TooLarge, Unrecorded, dedupe
 from onceflight._table.one_at_a_time import PREFIX
@@ -200,6 +202,22 @@ def test_results_of_a_batch_are_stored(store, table, other):
     assert [type(error) for error in errors] == [Unrecorded, Unrecorded]
     store.recover()
     assert other.run_many(["a", "b"], lambda keys: ["repeated"] * len(keys), timeout=TIMEOUT) == ["a", "b"]
+
+
+def test_closed_table_stores_its_result_and_is_then_freed(store, other):
+    def work():
+        store.fail()
+        return "sent"
+
+    with Table(store.url, completed_ttl=3600, **OPTIONS) as table:
+        references = references_to(table)
+        with suppress(Unrecorded):
+            retried(partial(table.run, "k", work))
+    del table
+    gc.collect()
+    store.recover()
+    assert other.run("k", lambda: "repeated", timeout=TIMEOUT) == "sent"
+    assert_freed(references)
 
 
 def test_declined_request_is_executed_on_retry(store, other):

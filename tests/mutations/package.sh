@@ -35,6 +35,9 @@ mutate collected-grant-is-reused \
 mutate closed-table-keeps-later-spares \
     test_closed_tables.py::test_table_is_freed_at_once_with_a_response_that_outlives_it \
     _native.py 's/self\.spares = deque\(maxlen=0\)/pass/'
+mutate closed-table-discards-its-unrecorded-result \
+    test_store_outages.py::test_closed_table_stores_its_result_and_is_then_freed \
+    _table/closing.py 's/_settling\.add\(core\)/pass/'
 
 # Closed event loops
 mutate stopped-loop-loses-its-keys \
