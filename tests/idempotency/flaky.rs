@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use onceflight::store::{
@@ -48,6 +49,8 @@ pub enum Fault {
     DelayRequest(Arc<Gate>),
     /// The store applies the call, and the reply waits at the gate.
     DelayReply(Arc<Gate>),
+    /// The call succeeds after its deadline, as in a busy pool.
+    SucceedLate,
     /// The call times out, because another connection's transaction has locked the record.
     Locked,
     /// The call panics.
@@ -254,6 +257,11 @@ impl Flaky {
             }
             Some(Fault::ReplaceReply(error)) => act(&*self.store).and(Err(error)),
             Some(Fault::DelayRequest(gate)) if gate.pass(deadline) => act(&*self.store),
+            Some(Fault::SucceedLate) => {
+                let reply = act(&*self.store);
+                thread::sleep(deadline.saturating_duration_since(Instant::now()));
+                reply
+            }
             Some(Fault::DelayReply(gate)) => {
                 let reply = act(&*self.store);
                 if gate.pass(deadline) { reply } else { Err(Error::store("injected timeout")) }

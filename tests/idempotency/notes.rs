@@ -88,6 +88,17 @@ fn notes_are_skipped_after_a_server_failure() {
     assert!(!shop.has_note() || pause_is_over);
 }
 
+#[test]
+fn notes_are_skipped_after_a_late_success() {
+    let (shop, began) = (Shop::new(), Instant::now());
+    shop.note_has(Operation::Claim, Fault::SucceedLate);
+    Ok(shop.begin()).lead().cancel().unwrap();
+    wait_until("the note's end", || !shop.has_note());
+    let _lead = shop.begin();
+    let pause_is_over = began.elapsed() > Duration::from_secs(5);
+    assert!(!shop.has_note() || pause_is_over);
+}
+
 /// A note may contain personal data, and its deletion must not delay the response.
 #[test]
 fn note_is_deleted_despite_a_failed_call() {

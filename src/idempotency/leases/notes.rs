@@ -8,9 +8,9 @@
 //! seconds as 8 little-endian bytes, followed by the text. Writing a note and deleting a note
 //! therefore each take one store call.
 //!
-//! The work matters more than its note, which may be on another server. A failed write or delete is
-//! never reported to the caller, and delays the caller by at most [`TIMEOUT`]. The note's server is
-//! then skipped for [`BACKOFF`], and the housekeeper deletes the notes that remain.
+//! The work matters more than its note, which may be on another server. A write or delete that
+//! fails or exceeds [`TIMEOUT`] is never reported to the caller. The note's server is then skipped
+//! for [`BACKOFF`], and the housekeeper deletes the notes that remain.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -129,7 +129,8 @@ impl Notes {
         let timeout = TIMEOUT.min(self.store_timeout);
         let deadline = clock::instant_after(lease.map_or(timeout, |lease| timeout.min(lease / 8)));
         let result = catch_panic(|| call(&*self.store, deadline)).and_then(Result::ok);
-        if result.is_none() {
+        // A busy pool extends the deadline. Late notes would then keep delaying other calls.
+        if result.is_none() || Instant::now() >= deadline {
             let server = self.store.server_of(note);
             self.backoff_until.lock().insert(server, from_now(BACKOFF));
         }
