@@ -4,6 +4,9 @@
 //! one stall, after which a fixed number of tasks keeps up a harmless backlog forever. Only a pause
 //! in the rejections shows whether they are still needed. So they first last for a short period,
 //! which grows whenever another caller runs out of time soon afterwards.
+//!
+//! The first period spares callers that still have time. It may mark the end of a single burst, and
+//! the store can then serve whoever has arrived since.
 
 use std::time::Duration;
 
@@ -37,10 +40,11 @@ impl Overload {
         *self = Self { timeout, period, until: now + span(period) };
     }
 
-    /// Returns whether an overdue caller with this timeout is rejected. A caller with a zero timeout
-    /// has no deadline, so it can't run out of time.
-    pub fn rejects(&self, timeout: Duration, now: Timestamp) -> bool {
-        now < self.until && !timeout.is_zero() && timeout <= self.timeout
+    /// Returns whether an overdue caller with this timeout and deadline is rejected. A caller with a
+    /// zero timeout has no deadline, so it can't run out of time.
+    pub fn rejects(&self, timeout: Duration, deadline: Timestamp, now: Timestamp) -> bool {
+        let is_spared = timeout.is_zero() || self.period == MIN_PERIOD && now < deadline;
+        now < self.until && !is_spared && timeout <= self.timeout
     }
 }
 
@@ -49,6 +53,7 @@ mod tests {
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(5);
+    const PASSED: Timestamp = 0;
 
     fn at(second: u64) -> Timestamp {
         span(Duration::from_secs(second))
@@ -57,7 +62,7 @@ mod tests {
     /// Records a failure at this second, and returns the number of seconds with rejections.
     fn rejections_after(overload: &mut Overload, start: u64) -> u64 {
         overload.record(TIMEOUT, at(start));
-        (0..100).find(|seconds| !overload.rejects(TIMEOUT, at(start + seconds))).unwrap()
+        (0..100).find(|seconds| !overload.rejects(TIMEOUT, PASSED, at(start + seconds))).unwrap()
     }
 
     #[test]
@@ -79,15 +84,24 @@ mod tests {
     }
 
     #[test]
+    fn callers_with_time_are_rejected_only_if_the_overload_recurs() {
+        let mut overload = Overload::default();
+        for (second, is_rejected) in [(1, false), (3, true)] {
+            overload.record(TIMEOUT, at(second));
+            assert_eq!(overload.rejects(TIMEOUT, at(second + 1), at(second)), is_rejected);
+        }
+    }
+
+    #[test]
     fn failures_within_a_period_raise_only_its_timeout() {
         let mut overload = Overload::default();
         overload.record(TIMEOUT, at(1));
-        assert!(!overload.rejects(2 * TIMEOUT, at(1)));
+        assert!(!overload.rejects(2 * TIMEOUT, PASSED, at(1)));
         for timeout in [2 * TIMEOUT, TIMEOUT] {
             overload.record(timeout, at(1));
         }
-        assert!(overload.rejects(2 * TIMEOUT, at(1)));
-        assert!(!overload.rejects(Duration::ZERO, at(1)));
-        assert!(!overload.rejects(TIMEOUT, at(2)));
+        assert!(overload.rejects(2 * TIMEOUT, PASSED, at(1)));
+        assert!(!overload.rejects(Duration::ZERO, PASSED, at(1)));
+        assert!(!overload.rejects(TIMEOUT, PASSED, at(2)));
     }
 }

@@ -213,9 +213,9 @@ impl WorkerPool {
         self.0.state.lock().overload.record(timeout, clock::now());
     }
 
-    /// Returns whether an overdue caller with this timeout is rejected.
-    pub fn is_overloaded_for(&self, timeout: Duration) -> bool {
-        self.0.state.lock().overload.rejects(timeout, clock::now())
+    /// Returns whether an overdue caller with this timeout and deadline is rejected.
+    pub fn is_overloaded_for(&self, timeout: Duration, deadline: Timestamp) -> bool {
+        self.0.state.lock().overload.rejects(timeout, deadline, clock::now())
     }
 
     /// Blocks until a lane has no queued or running job.
@@ -519,10 +519,10 @@ mod tests {
         for _ in 0..Lane::Claim.max_concurrency() {
             state.overload.record(timeout, now);
             push_claim(&mut state);
-            assert!(!state.overload.rejects(timeout, now));
+            assert!(!state.overload.rejects(timeout, now, now));
         }
         state.overload.record(timeout, now);
         push_claim(&mut state);
-        assert!(state.overload.rejects(timeout, now));
+        assert!(state.overload.rejects(timeout, now, now));
     }
 }
