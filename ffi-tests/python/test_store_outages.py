@@ -8,7 +8,6 @@ import gc
 import io
 import subprocess
 from contextlib import suppress
-from functools import partial
 from wsgiref.util import setup_testing_defaults
 
 import pytest
@@ -204,16 +203,26 @@ def test_results_of_a_batch_are_stored(store, table, other):
     assert other.run_many(["a", "b"], lambda keys: ["repeated"] * len(keys), timeout=TIMEOUT) == ["a", "b"]
 
 
-def test_closed_table_stores_its_result_and_is_then_freed(store, other):
+def lose_save_and_close(store, closes_during_work):
+    """Returns weak references to a closed table that has an unrecorded result."""
+
     def work():
         store.fail()
+        if closes_during_work:
+            table.close()
         return "sent"
 
-    with Table(store.url, completed_ttl=3600, **OPTIONS) as table:
-        references = references_to(table)
-        with suppress(Unrecorded):
-            retried(partial(table.run, "k", work))
-    del table
+    table = Table(store.url, completed_ttl=3600, **OPTIONS)
+    with pytest.raises(Unrecorded):
+        retried(lambda: table.run("k", work))
+    if not closes_during_work:
+        table.close()
+    return references_to(table)
+
+
+@pytest.mark.parametrize("closes_during_work", [False, True])
+def test_closed_table_stores_its_result_and_is_then_freed(store, other, closes_during_work):
+    references = lose_save_and_close(store, closes_during_work)
     gc.collect()
     store.recover()
     assert other.run("k", lambda: "repeated", timeout=TIMEOUT) == "sent"

@@ -31,8 +31,6 @@ def keep_while_settling(core: Core) -> None:
 
 
 def _is_settling(core: Core) -> bool:
-    """Returns whether the library has leads besides those that the program holds, which keep the table themselves."""
+    """Returns whether the library has a lead. One that is still working counts too, because its save may fail."""
     stats = StatsStruct(ctypes.sizeof(StatsStruct))
-    if not core.durable or quick.table_stats(core.pointer, ctypes.byref(stats)) != 0:
-        return False
-    return bool(stats.in_flight > len(core.leading))
+    return core.durable and quick.table_stats(core.pointer, ctypes.byref(stats)) == 0 and stats.in_flight > 0
