@@ -18,12 +18,21 @@ def mocked_thread():
         yield
 
 
+def double(number):
+    return 2 * number
+
+
 def test_background_generator_runs():
     @dedupe(Table(), background=True)
     def rows():
         yield 1
 
     assert list(rows()) == [1]
+
+
+def test_module_of_a_stored_function_is_checked(tmp_path):
+    with Table(f"sqlite:{tmp_path}/table.db", completed_ttl=3600) as table:
+        assert dedupe(table)(double)(1) == 2
 
 
 def test_scheduler_of_heartbeats_runs():

@@ -39,6 +39,11 @@ mutate closed-table-discards-its-unrecorded-result \
     test_store_outages.py::test_closed_table_stores_its_result_and_is_then_freed \
     _table/closing.py 's/_settling\.add\(core\)/pass/'
 
+# Threads
+mutate thread-uses-the-applications-mock \
+    test_mocked_threads.py::test_module_of_a_stored_function_is_checked \
+    _common/green_threads.py 's/else _Thread/else threading.Thread/'
+
 # Closed event loops
 mutate stopped-loop-loses-its-keys \
     test_closed_loops.py::test_a_loop_that_has_only_stopped_keeps_its_key \

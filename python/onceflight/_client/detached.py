@@ -13,7 +13,7 @@ from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from typing import TYPE_CHECKING, Any, Awaitable, Callable, Coroutine, List, Optional, cast
 
-from .._common.green_threads import DetachedThread
+from .._common.green_threads import new_thread
 from .._common.loops import run_blocking, sleep, spawn
 
 if TYPE_CHECKING:
@@ -118,5 +118,5 @@ def start_thread(name: str, run: Callable[[], None]) -> None:
     context = copy_context()
     if not sys.is_finalizing():
         with suppress(RuntimeError):
-            return DetachedThread(target=context.run, args=[run], name=name, daemon=True).start()
+            return new_thread(target=context.run, args=[run], name=name, daemon=True).start()
     context.run(run)

@@ -14,6 +14,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Dict, Tuple
 
+from .._common.green_threads import new_thread
 from ..fingerprint import fingerprint
 from ..table import Table
 
@@ -43,7 +44,7 @@ decorated again for each task, and must be checked only once.
 def check_module(table: Table, name: str, scope: str) -> None:
     """Starts the check on a background thread. ``scope`` is the function's ``name``, prefixed with its module."""
     url = table._recipe[0]
-    thread = threading.Thread(target=_check, args=(table, name, scope), name="onceflight-module-check", daemon=True)
+    thread = new_thread(target=_check, args=(table, name, scope), name="onceflight-module-check", daemon=True)
     if not table._closed and _checks.setdefault((url, table._scope, scope), thread) is thread:
         with suppress(RuntimeError):  # The process is out of threads or is shutting down.
             thread.start()

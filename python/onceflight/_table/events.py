@@ -15,6 +15,7 @@ import sys
 import threading
 import time
 
+from .._common.green_threads import new_thread
 from .._native import E_BUFFER, E_TIMEOUT, FOREVER, are_threads_green, lib, told
 
 logger = logging.getLogger("onceflight")
@@ -29,7 +30,7 @@ def listen() -> None:
     """Starts this process's listener thread, if the program has configured logging."""
     if not logger.hasHandlers():
         return
-    thread = threading.Thread(target=_forward, name="onceflight-log", daemon=True)
+    thread = new_thread(target=_forward, name="onceflight-log", daemon=True)
     if _listeners.setdefault(os.getpid(), thread) is not thread:
         return
     flush()  # The library starts to queue events at the first read.

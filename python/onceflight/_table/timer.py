@@ -13,6 +13,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Callable, TypeVar
 
+from .._common.green_threads import new_thread
+
 T = TypeVar("T")
 
 
@@ -31,7 +33,7 @@ def start_timer(delay: float, owner: T, action: Callable[[T], object]) -> Callab
         if not is_cancelled and (live_owner := reference()) is not None:
             action(live_owner)
 
-    threading.Thread(target=run, name="onceflight-expiry", daemon=True).start()
+    new_thread(target=run, name="onceflight-expiry", daemon=True).start()
     return cancel
 
 
