@@ -21,6 +21,9 @@ use crate::harness::{LONG, MAX_WAIT, SHORT, eventually};
 /// The number of callers that queue for one connection, each for a tenth of a second.
 const CALLERS: usize = 30;
 
+/// A lease whose heartbeats time out, after a quarter of it, unless they overtake those callers.
+const RENEWED_LEASE: Duration = Duration::from_secs(8);
+
 /// A private server, with one table that reaches it directly.
 struct Setup {
     other: IdempotencyTable,
@@ -116,7 +119,8 @@ impl Setup {
         })
     }
 
-    /// Returns whether the key's lease is renewed before the queue has been served five times.
+    /// Returns whether the key's lease is renewed before the queue has been served five times, and
+    /// before that lease has nearly ended. Expired leads are renewed separately, even in a batch.
     fn is_renewed_beside_a_long_queue(&self, table: &IdempotencyTable) -> bool {
         let lease_left = || self.other.look_up("k").unwrap().and_then(|record| record.lease_left);
         self.with_long_queue(table, |calls| {
@@ -126,6 +130,9 @@ impl Setup {
                 let current = lease_left();
                 if current > previous {
                     return true;
+                }
+                if current < Some(RENEWED_LEASE / 8) {
+                    break;
                 }
                 previous = current;
             }
@@ -213,7 +220,7 @@ fn lost_record_is_stale_after_a_closed_connection() {
 #[test]
 fn heartbeat_overtakes_other_calls() {
     let setup = Setup::new();
-    let table = setup.open(options().lease(Duration::from_secs(4)));
+    let table = setup.open(options().lease(RENEWED_LEASE));
     let _lead = lead(&table, "k");
     assert!(setup.is_renewed_beside_a_long_queue(&table));
 }
@@ -221,7 +228,7 @@ fn heartbeat_overtakes_other_calls() {
 #[test]
 fn batched_heartbeat_overtakes_other_calls() {
     let setup = Setup::new();
-    let table = setup.open(options().lease(Duration::from_secs(4)));
+    let table = setup.open(options().lease(RENEWED_LEASE));
     let mut is_renewed = false;
     // Fewer than eight heartbeats are sent separately.
     let keys: Vec<_> = ('a'..='p').map(String::from).collect();
