@@ -5,7 +5,7 @@
 #define DIGEST_LEN 16
 
 /* The input of the calls whose out-parameter is an integer. */
-static const uint64_t PATTERN = UINT64_C(0x0102030405060708);
+static const uint64_t SAMPLE_WORD = UINT64_C(0x0102030405060708);
 static const uint8_t DIGEST[DIGEST_LEN] = {1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16};
 
 static void fingerprint_overwrites_its_field_and_secret(void)
@@ -40,7 +40,7 @@ static void failed_call_zeroes_the_shared_buffer(void)
 static void incarnation_overwrites_its_nonce(void)
 {
     onceflight_sessions *sessions = NULL;
-    uint64_t apart = 0, in_place = PATTERN;
+    uint64_t apart = 0, in_place = SAMPLE_WORD;
     const uint8_t *nonce = (const uint8_t *)&in_place;
     REQUIRE(onceflight_sessions_new(1, 1, HOUR_MS, &sessions) == ONCEFLIGHT_OK);
     EXPECT(ONCEFLIGHT_OK, onceflight_sessions_register(sessions, BYTES("client"), nonce, sizeof in_place, 0, &apart));
@@ -67,14 +67,14 @@ static void check_that_follower_receives_the_data(settler settle)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_lead lead = lead_of(table, "key");
-    uint64_t in_place = PATTERN;
+    uint64_t in_place = SAMPLE_WORD;
     caller follower;
     caller_start_waiting(&follower, table, "key", 0);
     EXPECT(ONCEFLIGHT_OK, settle(table, lead, &in_place));
     CHECK(in_place == 1);
     REQUIRE(caller_outcome(&follower) == ONCEFLIGHT_SHARED);
-    REQUIRE(onceflight_response_len(follower.response) == sizeof PATTERN);
-    CHECK(memcmp(onceflight_response_data(follower.response), &PATTERN, sizeof PATTERN) == 0);
+    REQUIRE(onceflight_response_len(follower.response) == sizeof SAMPLE_WORD);
+    CHECK(memcmp(onceflight_response_data(follower.response), &SAMPLE_WORD, sizeof SAMPLE_WORD) == 0);
     onceflight_response_free(follower.response);
     onceflight_table_free(table);
 }
