@@ -6,13 +6,19 @@ use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 use std::{array, thread};
 
-use onceflight::ErrorKind;
+use onceflight::{Error, ErrorKind};
 
 use crate::flaky::Gate;
 use crate::support::*;
 
 /// The number of claims that a table makes at a time for async callers.
 const WORKERS: usize = 16;
+
+/// A caller is overdue after this time in the queue.
+const OVERDUE_AFTER: Duration = Duration::from_secs(1);
+
+/// The length of the first period of rejections.
+const FIRST_PERIOD: Duration = Duration::from_secs(1);
 
 /// Polls a `begin` once, so that it joins the queue.
 fn queued<F: Future>(begin: F) -> Pin<Box<F>> {
@@ -21,10 +27,15 @@ fn queued<F: Future>(begin: F) -> Pin<Box<F>> {
     begin
 }
 
+/// Waits for a `begin`, and returns the kind of its error.
+fn error_of<T>(begin: impl Future<Output = Result<T, Error>>) -> Option<ErrorKind> {
+    pollster::block_on(begin).err().map(|error| error.kind())
+}
+
 /// One worker serves the queue in order, while the others hang.
 #[test]
 fn overdue_callers_are_rejected_only_after_one_has_failed() {
-    const TIMEOUT: Duration = Duration::from_secs(1);
+    const TIMEOUT: Duration = OVERDUE_AFTER.saturating_add(FIRST_PERIOD);
     // The round is repeated if a loaded machine has used up the period of rejections.
     for _ in 0..50 {
         let [one] = processes(|table| table.store_timeout(LONG));
@@ -48,14 +59,18 @@ fn overdue_callers_are_rejected_only_after_one_has_failed() {
             begin("zero", Duration::ZERO),
             begin("endless", Duration::MAX),
         ];
-        thread::sleep(TIMEOUT);
+        // The last caller is overdue when the queue moves, but has time until the period ends.
+        thread::sleep(FIRST_PERIOD);
+        let has_time = begin("has time", TIMEOUT);
+        thread::sleep(OVERDUE_AFTER);
         last.open();
-        let errors = queue.map(|begin| pollster::block_on(begin).err().map(|error| error.kind()));
+        let (errors, error_with_time) = (queue.map(error_of), error_of(has_time));
         hung.open();
-        if start.elapsed() < TIMEOUT * 2 {
+        if start.elapsed() < TIMEOUT + FIRST_PERIOD {
             let (failed, rejected) = (Some(ErrorKind::Store), Some(ErrorKind::Overloaded));
             assert_eq!([None, failed, rejected, None, None, None], errors);
-            return assert_eq!(WORKERS + 5, one.flaky.begun(Operation::Claim));
+            assert_eq!(None, error_with_time);
+            return assert_eq!(WORKERS + 6, one.flaky.begun(Operation::Claim));
         }
     }
     panic!("the queue was never served in time");

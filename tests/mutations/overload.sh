@@ -8,6 +8,7 @@ mutate() { mutation "$1" "$2" "overload::$3" "${@:4}"; }
 overdue() { mutate "$1" idempotency overdue_callers_are_rejected_only_after_one_has_failed src/idempotency/claim/pending.rs "$2"; }
 overdue overdue-caller-is-never-rejected 's/if is_overdue && self\.shared/if false \&\& is_overdue \&\& self.shared/'
 overdue late-success-starts-rejections 's/if is_overdue && is_wasted/if is_overdue \&\& (is_wasted || true)/'
+overdue caller-with-time-is-rejected 's/self\.request\.timeout, self\.deadline\) \{/self.request.timeout, self.overdue_at) {/'
 mutate polling-follower-keeps-its-worker store polling_followers_leave_workers_for_new_keys \
     src/idempotency/claim/attempt/watch.rs 's/Ok\(if is_new/$& || true/'
 
