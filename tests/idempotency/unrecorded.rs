@@ -170,3 +170,30 @@ fn lease_is_renewed_during_a_slow_retry() {
     assert_eq!(tries, one.flaky.ended(Operation::Complete), "it is still being sent");
     gate.open();
 }
+
+#[test]
+fn slow_retries_do_not_delay_the_heartbeats_of_running_work() {
+    /// The number of retries, and of heartbeats, that a table sends to one server at a time.
+    const WORKERS: usize = 12;
+    let [one] = processes(|table| short_timeout(table).lease(LONG));
+    one.flaky.every(Operation::Complete, Fault::Fail);
+    // The retry of a large response has a long timeout. A key's first byte selects its server.
+    let large = Response::new(1, &vec![0; 16 << 20]);
+    for number in 0..WORKERS {
+        assert_eq!(
+            Role::Unrecorded,
+            one.run(&format!("k{number}"), || large.clone()).unwrap().role
+        );
+    }
+    let gate = Arc::new(Gate::default());
+    one.flaky.every(Operation::Complete, Fault::DelayRequest(Arc::clone(&gate)));
+    gate.wait_together(WORKERS);
+
+    let tries = one.flaky.ended(Operation::Complete);
+    let renewals = one.flaky.begun(Operation::Renew);
+    let lead = one.request("k").lease(SHORT * 10).begin().lead();
+    one.flaky.wait_ended(Operation::Renew, renewals + 2);
+    assert_eq!(tries, one.flaky.ended(Operation::Complete), "the retries are still being sent");
+    gate.open();
+    lead.complete(response(1)).unwrap();
+}

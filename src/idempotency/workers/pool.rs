@@ -3,6 +3,7 @@
 //! | lane | jobs | maximum concurrency |
 //! |-|-|-|
 //! | `Renew` | heartbeats; one lane for each server of the store | 12 |
+//! | `Retry` | writes of unrecorded responses; one lane for each server | 12 |
 //! | `Settle` | calls for a lead that its leader doesn't block on | 16 |
 //! | `Deliver` | outcomes that are ready for non-blocking callers | 16 |
 //! | `Claim` | store requests of non-blocking callers | 16 |
@@ -36,6 +37,8 @@ use crate::platform::thread::serial;
 pub(crate) enum Lane {
     /// Carries the server's number, from `Store::server_of`.
     Renew(u64),
+    /// Carries the server's number too.
+    Retry(u64),
     Settle,
     Deliver,
     Claim,
@@ -46,7 +49,7 @@ pub(crate) enum Lane {
 impl Lane {
     const fn max_concurrency(self) -> usize {
         match self {
-            Self::Renew(_) => 12,
+            Self::Renew(_) | Self::Retry(_) => 12,
             Self::Settle | Self::Deliver | Self::Claim => 16,
             Self::Forward => 4,
             Self::Housekeeping => 1,
