@@ -180,10 +180,7 @@ fn slow_retries_do_not_delay_the_heartbeats_of_running_work() {
     // The retry of a large response has a long timeout. A key's first byte selects its server.
     let large = Response::new(1, &vec![0; 16 << 20]);
     for number in 0..WORKERS {
-        assert_eq!(
-            Role::Unrecorded,
-            one.run(&format!("k{number}"), || large.clone()).unwrap().role
-        );
+        assert_eq!(Role::Unrecorded, one.run(format!("k{number}"), || large.clone()).unwrap().role);
     }
     let gate = Arc::new(Gate::default());
     one.flaky.every(Operation::Complete, Fault::DelayRequest(Arc::clone(&gate)));
