@@ -1,5 +1,5 @@
 //! Text dumps of records and sessions. The current version must produce the dump that the first
-//! release produced. Both compile this file, so it may only use the released API.
+//! release produced.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -74,14 +74,13 @@ pub fn limits() -> session::Builder {
         .max_bytes(200)
 }
 
-pub fn hex(bytes: &[u8]) -> String {
+fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold("x".into(), |mut text, byte| {
         write!(text, "{byte:02x}").expect("memory");
         text
     })
 }
 
-#[allow(dead_code, reason = "only what was written is read")]
 pub fn unhex(text: &str) -> Vec<u8> {
     let digits = text.strip_prefix('x').expect("hexadecimal digits").as_bytes();
     let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).expect("ASCII"), 16);

@@ -1,7 +1,4 @@
-"""A payment with an Idempotency-Key, through the middlewares for Python and through the proxy.
-
-middlewares.py write DATABASE MIDDLEWARE...  pays
-middlewares.py read DATABASE MIDDLEWARE...   sends the same again: the response comes from the database
+"""Repeats a payment whose response 31359f1 stored, and expects a replay: middlewares.py DATABASE MIDDLEWARE...
 
 A middleware is wsgi, asgi, or the program whose proxy it is.
 """
@@ -110,18 +107,17 @@ def proxy(program: str, url: str) -> Response:
 
 
 def main() -> int:
-    verb, database, *middlewares = sys.argv[1:]
+    database, *middlewares = sys.argv[1:]
     ours = {"wsgi": wsgi, "asgi": asgi}
     url = f"sqlite:{database}"
     for name in middlewares:
-        before = executed
         status, headers, body = ours[name](url) if name in ours else proxy(name, url)
-        wanted = HEADERS + ([("Idempotent-Replayed", "true")] if verb == "read" else [])
+        wanted = [*HEADERS, ("Idempotent-Replayed", "true")]
         names = {name.lower() for name, _ in wanted}
         got = sorted((name.lower(), value) for name, value in headers if name.lower() in names)
         right = got == sorted((name.lower(), value) for name, value in wanted)
-        if not right or (status, body) != (STATUS, BODY) or executed - before != (verb == "write"):
-            print(f"{name}: executed {executed - before} times: {status} {headers} {body!r}")
+        if not right or (status, body) != (STATUS, BODY) or executed:
+            print(f"{name}: executed {executed} times: {status} {headers} {body!r}")
             return 1
     return 0
 
