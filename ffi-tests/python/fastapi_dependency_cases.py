@@ -314,7 +314,6 @@ class Locks(Clinic):
         self.assertEqual([self.book(key).status_code for key in "123"], [201] * 3)
 
     def test_an_attempt_count_without_a_release_time_keeps_its_provider_key(self):
-        """Release 0.1.1 stores only the count and the version."""
         self.serve_payment("order {slot}")
         self.at_the_bank = mock.Mock(side_effect=[HTTPException(402), TimeoutError, None])
         self.assertEqual([self.book(key).status_code for key in "12"], [402, 500])

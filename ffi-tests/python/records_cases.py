@@ -146,7 +146,7 @@ class Sqlite(unittest.TestCase):
         self.assertEqual([self.call("mark", lead), self.claim()], [False, StoredResponse(201, PAID.data)])
 
     def test_a_lease_with_another_id_of_this_boot_is_not_undecided(self):
-        """Release 0.1.1 stores zeros on macOS, and a container can have a boot ID of its own."""
+        """A process that cannot read the ID stores zeros, and a container can have a boot ID of its own."""
         if self.engine.dialect.name != "sqlite":
             self.skipTest("only SQLite stores a boot ID")
         self.claim(lease=1)

@@ -28,6 +28,7 @@ import support  # noqa: F401 # This puts the package on the path.
 import onceflight.fastapi
 import onceflight.flask
 from onceflight import asgi, wsgi
+from onceflight._once import responses
 from onceflight._once.bodies import Body
 from onceflight._once.callers import caller_of
 from onceflight._once.naming import Head, NamedRequest
@@ -52,12 +53,12 @@ POLICIES = {"client key": {}, "lock": {"lock": "order {order}"}, "key": {"key": 
 GUESSABLE_KEY, RANDOM_KEY = "order-1001", "6f1c0a52-93be-4d07-a1c4-0e5b7d28f936"
 
 GUEST_COOKIES = "login=ada; AWSALB=1"
-DIGESTS_OF_0_1_2 = [
+BASIC_DIGESTS = [
     "a81e0940563378f86dc9f10c8b4a0d48",
     "a81e0940563378f86dc9f10c8b4a0d48",
     "headers:b613679a0814d9ec772f95d778c35fc5",
 ]
-"""The readers that release 0.1.2 stores for a request with those cookies, and without a credential header."""
+"""The readers of a request with those cookies and no credential header, in a record without `guest:` and `user:`."""
 
 
 class Shop:
@@ -275,30 +276,30 @@ def test_who_receives_a_stored_response(tmp_path, app, policy, place):
         assert (shop.buy(client, "ada"), shop.sales) == (REPLAY, 1), "no rejection has changed the record"
 
 
-def stored_by(release):
-    if release == "current":
+def storing(digests):
+    if digests == "all":
         return contextlib.nullcontext()
-    return mock.patch.object(Reader, "digests", return_value=DIGESTS_OF_0_1_2)
+    return mock.patch.object(Reader, "digests", return_value=BASIC_DIGESTS)
 
 
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("key", [GUESSABLE_KEY, RANDOM_KEY])
 @pytest.mark.parametrize(
-    ("first_release", "partner", "cookies", "expected"),
+    ("digests", "partner", "cookies", "expected"),
     [
-        ("current", "ada", GUEST_COOKIES, REPLAY),
-        ("current", "bob", GUEST_COOKIES, WITHHELD),
-        ("current", None, GUEST_COOKIES, WITHHELD),
-        ("current", "ada", "login=bob; AWSALB=1", WITHHELD),  # The right user grants nothing.
-        ("0.1.2", "ada", GUEST_COOKIES, REPLAY),
-        ("0.1.2", "bob", GUEST_COOKIES, REPLAY),  # The record doesn't say who the user was.
-        ("0.1.2", "ada", "login=bob; AWSALB=1", WITHHELD),
+        ("all", "ada", GUEST_COOKIES, REPLAY),
+        ("all", "bob", GUEST_COOKIES, WITHHELD),
+        ("all", None, GUEST_COOKIES, WITHHELD),
+        ("all", "ada", "login=bob; AWSALB=1", WITHHELD),  # The right user grants nothing.
+        ("basic", "ada", GUEST_COOKIES, REPLAY),
+        ("basic", "bob", GUEST_COOKIES, REPLAY),  # The record doesn't say who the user was.
+        ("basic", "ada", "login=bob; AWSALB=1", WITHHELD),
     ],
 )
-def test_a_user_from_a_django_decorator(tmp_path, policy, key, first_release, partner, cookies, expected):
+def test_a_user_from_a_django_decorator(tmp_path, policy, key, digests, partner, cookies, expected):
     shop = Shop(tmp_path, None, "X-Partner-Key")
     with partner_app(shop, POLICIES[policy]) as client:
-        with stored_by(first_release):
+        with storing(digests):
             assert shop.buy(client, "ada", key, GUEST_COOKIES) == VOUCHER
         assert shop.buy(client, partner, key, cookies) == expected
         assert (shop.buy(client, "ada", key, GUEST_COOKIES), shop.sales) == (REPLAY, 1)
@@ -306,19 +307,19 @@ def test_a_user_from_a_django_decorator(tmp_path, policy, key, first_release, pa
 
 @ONCE_APPS
 @pytest.mark.parametrize(
-    ("first_release", "policy", "key", "expected"),
+    ("digests", "policy", "key", "expected"),
     [
-        ("current", "client key", RANDOM_KEY, REPLAY),
-        ("current", "lock", RANDOM_KEY, REPLAY),
-        ("current", "client key", GUESSABLE_KEY, WITHHELD),
-        ("current", "key", RANDOM_KEY, WITHHELD),  # Another guest needs only the URL.
-        ("0.1.2", "client key", RANDOM_KEY, WITHHELD),
+        ("all", "client key", RANDOM_KEY, REPLAY),
+        ("all", "lock", RANDOM_KEY, REPLAY),
+        ("all", "client key", GUESSABLE_KEY, WITHHELD),
+        ("all", "key", RANDOM_KEY, WITHHELD),  # Another guest needs only the URL.
+        ("basic", "client key", RANDOM_KEY, WITHHELD),
     ],
 )
-def test_a_guest_whose_load_balancer_cookie_has_changed(tmp_path, app, first_release, policy, key, expected):
+def test_a_guest_whose_load_balancer_cookie_has_changed(tmp_path, app, digests, policy, key, expected):
     shop = Shop(tmp_path, None)
     with app(shop, POLICIES[policy]) as client:
-        with stored_by(first_release):
+        with storing(digests):
             assert shop.buy(client, None, key, GUEST_COOKIES) == VOUCHER
         assert shop.buy(client, None, key, "login=ada; AWSALB=2; __cf_bm=2") == expected
         for others in "login=bob; AWSALB=1", "AWSALB=1", "login=ada; AWSALB=1; nameless":
@@ -328,9 +329,9 @@ def test_a_guest_whose_load_balancer_cookie_has_changed(tmp_path, app, first_rel
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-@pytest.mark.parametrize("old_release", [None, "stores", "replays"])
-def test_a_cleared_session_admits_no_stranger(tmp_path, policy, old_release):
-    """Release 0.1.4 lacks the check, so either process of a mixed deployment has to apply it alone."""
+@pytest.mark.parametrize("unchecked_step", [None, "store", "replay"])
+def test_a_cleared_session_admits_no_stranger(tmp_path, policy, unchecked_step):
+    """Each of the two checks suffices alone, because a stored record may have the digest of any stranger."""
     shop = Shop(tmp_path, None)
     app = flask.Flask("shop")
     app.secret_key = "of a test"
@@ -342,22 +343,22 @@ def test_a_cleared_session_admits_no_stranger(tmp_path, policy, old_release):
         flask.session.clear()
         return shop.sell(flask.request.headers)
 
-    def release_that(role):
+    def running(step):
         without_check = mock.patch.object(Reader, "_fits_any_stranger", return_value=False)
-        return without_check if role == old_release else contextlib.nullcontext()
+        return without_check if step == unchecked_step else contextlib.nullcontext()
 
     cookies = "session=" + app.session_interface.get_signing_serializer(app).dumps({"order": 7})
     with wsgi_client(app) as client:
-        with release_that("stores"):
+        with running("store"):
             assert shop.buy(client, None, cookies=cookies) == VOUCHER
-        with release_that("replays"):
+        with running("replay"):
             assert shop.buy(client, None) == WITHHELD
             assert shop.buy(client, None, cookies=cookies) == REPLAY
     assert shop.sales == 1
 
 
 def test_a_django_session_cookie_changes_neither_the_name_nor_the_provider_key():
-    """Otherwise the retry of a request from release 0.1.4 would be charged again."""
+    """Otherwise a retry would miss a record that was stored without that alias, and be charged again."""
     head = Head("POST", "https", "shop.example", "/orders", "", {}.get)
     request = NamedRequest(Options(), head, Body(), caller_of("ada"), GUESSABLE_KEY, None)
     before = (request.name, request.operation)
@@ -366,8 +367,20 @@ def test_a_django_session_cookie_changes_neither_the_name_nor_the_provider_key()
     assert b"a-session-id" not in request.alias.key
 
 
-def test_new_digests_change_nothing_for_an_earlier_release(tmp_path):
-    """Release 0.1.2 reads only the digests without a prefix, and the one of the headers."""
+@ONCE_APPS
+def test_a_response_with_only_an_owner_is_replayed_to_its_cookies(tmp_path, app):
+    def only_the_owner(request, response):
+        return [(responses.OWNER, request.cookie_digest)]
+
+    shop = Shop(tmp_path, None)
+    with app(shop, {}) as client:
+        with mock.patch.object(responses, "ownership", only_the_owner):
+            assert shop.buy(client, None, RANDOM_KEY, "login=ada") == VOUCHER
+        assert shop.buy(client, None, RANDOM_KEY, "login=bob") == WITHHELD
+        assert (shop.buy(client, None, RANDOM_KEY, "login=ada"), shop.sales) == (REPLAY, 1)
+
+
+def test_stored_digests_keep_their_values_and_order(tmp_path):
     shop, stored, digests = Shop(tmp_path, None, "X-Partner-Key"), [], Reader.digests
 
     def record_digests(reader, response):
@@ -376,7 +389,7 @@ def test_new_digests_change_nothing_for_an_earlier_release(tmp_path):
 
     with partner_app(shop, {}) as client, mock.patch.object(Reader, "digests", record_digests):
         shop.buy(client, "ada", RANDOM_KEY, GUEST_COOKIES)
-    assert stored[:3] == DIGESTS_OF_0_1_2
+    assert stored[:3] == BASIC_DIGESTS
     assert [digest.partition(":")[0] for digest in stored[3:]] == ["guest", "user"]
 
 

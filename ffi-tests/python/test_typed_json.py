@@ -292,7 +292,7 @@ class Exact(unittest.TestCase):
         self.assertIs(type(typed_json.loads(typed_json.dumps({"page": Markup("<b>")}))["page"]), Markup)
 
     def test_round_trip_is_independent_of_sibling_values(self):
-        """Dict keys are read back as strings, as in an earlier release."""
+        """Dict keys are read back as strings."""
         for other in (1, (1,), Markup("<b>"), {1: 10, "1": 20}):
             self.assertEqual(typed_json.loads(typed_json.dumps([other, {7: "a"}]))[1], {"7": "a"})
 

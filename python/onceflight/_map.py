@@ -17,7 +17,7 @@ later callers get ``Unknown``.
 
 ``@once`` does not use the table, and neither does ``sessions`` (with ``_sessions_lock``), which serves replicated state
 machines. A first reading can skip ``sessions``, ``fingerprint``, ``statements``, ``_operators``, ``_travel`` (pickle
-support) and ``_alembic``. Some words have two meanings:
+support), ``_legacy`` (old stored formats) and ``_alembic``. Some words have two meanings:
 
 | word | usual meaning | exception |
 |-|-|-|

@@ -47,8 +47,8 @@ def wsgi_caller(environ: MutableMapping[str, Any]) -> str:
     # Django decodes the path in place, and the application would decode it a second time.
     decoded = dict(environ)
     request = WSGIRequest(decoded)
-    # Earlier releases named a record by the decoded path, which also includes FORCE_SCRIPT_NAME. They stored no record
-    # for a path outside Latin-1.
+    # A record is named by the decoded path, which also includes FORCE_SCRIPT_NAME. A path outside Latin-1 keeps the
+    # server's spelling.
     with suppress(UnicodeEncodeError):
         environ[RECORD_PATH] = (decoded["SCRIPT_NAME"] + decoded["PATH_INFO"]).encode("latin-1")
     return caller(request)

@@ -13,7 +13,7 @@ The scope ``ATTEMPTS`` has two kinds of row:
 | the SHA-256 of the lock or key, in hex | the count, a *version* and a *release time*, separated by spaces |
 
 The version is random, and changes with each commit. The release time is the Unix time at which the last view gave up
-the lock, by the database's clock. Release 0.1.1 neither writes nor reads it.
+the lock, by the database's clock. A row may lack it.
 """
 
 from __future__ import annotations

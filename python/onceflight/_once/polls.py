@@ -6,13 +6,12 @@ missing record proves nothing. A rejected form therefore leaves a `Rejection` as
 
 - The waiting page has the ID of the lead that wrote it.
 - That lead is still the last one of the key, the key's alias and the lock. A later lead may have charged the card. Its
-  claim replaces these rows before its view starts, in earlier releases too.
+  claim replaces these rows before its view starts.
 
 A poll never claims a record, because that would erase the summary. In all other cases, a poll without a stored response
 warns that the customer may have been charged.
 
-The stored summary of a lock is ``LOCK_SUMMARY``. That of a key is a JSON object, which releases up to 0.1.6 neither
-write nor read:
+The stored summary of a lock is ``LOCK_SUMMARY``. That of a key is a JSON object:
 
 | member | value |
 |-|-|

@@ -19,7 +19,7 @@ from .stale import FRESH
 if TYPE_CHECKING:
     from .._records import Serializer
 
-# One call removes at most this many outdated results, because a process with older code may keep storing them.
+# One call removes at most this many outdated results, because a process with other classes may keep storing them.
 MAX_DROPS = 3
 
 Valid = Optional[Callable[[Any], object]]
