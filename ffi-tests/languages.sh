@@ -53,5 +53,5 @@ check "PHP's transactions" "$root/scripts/servers.sh" run python3 "$root/ffi-tes
 check LuaJIT prints done timeout 300 luajit -e "
     local ffi = require 'ffi'
     ffi.cdef(io.open('$work/include/onceflight-ffi.h'):read('*a'))
-    print(ffi.string(ffi.load('libonceflight.so.0').onceflight_strerror(0)))"
+    print(ffi.string(ffi.load('libonceflight.so.1').onceflight_strerror(0)))"
 report

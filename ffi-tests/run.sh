@@ -41,7 +41,7 @@ limit="timeout --foreground 3600" # No program takes this long on a busy machine
 exe= # This is the suffix of a program's file name.
 runner=$limit
 # The loader needs a file named after the soname, which the build directory lacks.
-for name in libonceflight.so libonceflight.so.0; do ln -s "$libraries/libonceflight.so" "$work/$name"; done
+for name in libonceflight.so libonceflight.so.1; do ln -s "$libraries/libonceflight.so" "$work/$name"; done
 case $mode in
 '' | all)
     c_builds=c99:shared cpp_builds=c++17:shared

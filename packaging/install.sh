@@ -83,7 +83,8 @@ install_elf_libraries() {
 # The libraries are copied unchanged, so the dylib keeps the signature that the linker gave it.
 install_macos_libraries() {
     install -m 644 "$from/libonceflight.a" "$lib/libonceflight.a"
-    install -m 755 "$from/$shared" "$lib/$shared"
+    install -m 755 "$from/libonceflight.dylib" "$lib/$shared"
+    ln -sf "$shared" "$lib/libonceflight.dylib"
 }
 
 # fill TEMPLATE FILE: substitutes the template's placeholders.
@@ -105,13 +106,14 @@ lib=${DESTDIR:-}$libdir
 prefix_to_libdir=$(relative "$prefix" "$libdir")
 libdir_to_prefix=$(relative "$libdir" "$prefix")
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml" | head -n 1)
+abi=$(sed -n 's/^const ABI_VERSION: u32 = \(.*\);$/\1/p' "$root/build.rs")
 
 if [ -e "$from/libonceflight.so" ]; then
-    system=elf shared=libonceflight.so.$version soname=libonceflight.so.${version%%.*}
+    system=elf shared=libonceflight.so.$abi.$version soname=libonceflight.so.$abi
     static_libs=$(cat "$root/packaging/static-libs")
     static_options=-Wl,-z,nodelete # A plugin that contains the library must stay loaded.
 elif [ -e "$from/libonceflight.dylib" ]; then
-    system=macos shared=libonceflight.dylib soname=@rpath/libonceflight.dylib
+    system=macos shared=libonceflight.$abi.dylib soname=@rpath/libonceflight.$abi.dylib
     static_libs=$(cat "$root/packaging/static-libs-macos") static_options=
 elif [ -e "$from/libonceflight.a" ]; then
     fail "$from has no shared library. If you set RUSTFLAGS on musl, add -Ctarget-feature=-crt-static. On Windows, use CMake."

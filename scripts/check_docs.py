@@ -129,7 +129,7 @@ def commands(example: Example, source: Path, lib_dir: Path) -> list[list[str]]:
     program = str(source.with_suffix(""))
     if language in COMPILERS:
         # Linking the static library would take several seconds for each example. The loader looks for the soname.
-        library = source.with_name("libonceflight.so.0")
+        library = source.with_name("libonceflight.so.1")
         library.symlink_to(lib_dir / "libonceflight.so")
         inputs = [f"-I{ROOT}/include", str(source), str(library), f"-Wl,-rpath,{library.parent}", "-pthread"]
         return [[*COMPILERS[language], *inputs, "-o", program], [program]]

@@ -7,7 +7,7 @@ using System.Text;
 /// <summary>Bindings for the C functions used below.</summary>
 static class Native
 {
-    const string Library = "libonceflight.so.0";
+    const string Library = "libonceflight.so.1";
     public const int Lead = 1, Shared = 2, Replayed = 3, TooLarge = -10;
 
     [DllImport(Library)] public static extern IntPtr onceflight_options_new();

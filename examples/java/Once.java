@@ -13,7 +13,7 @@ import java.util.function.Supplier;
 public final class Once {
     /** Bindings for the C functions used below. On a 64-bit system, size_t is a long. */
     interface Onceflight extends Library {
-        Onceflight LIBRARY = Native.load("libonceflight.so.0", Onceflight.class);
+        Onceflight LIBRARY = Native.load("libonceflight.so.1", Onceflight.class);
         int LEAD = 1, SHARED = 2, REPLAYED = 3, TOO_LARGE = -10;
 
         Pointer onceflight_options_new();

@@ -6,7 +6,7 @@
 declare(strict_types=1);
 
 $header = __DIR__ . '/../../include/onceflight-ffi.h'; // or where it was installed
-$once = FFI::cdef(file_get_contents($header), 'libonceflight.so.0');
+$once = FFI::cdef(file_get_contents($header), 'libonceflight.so.1');
 
 function check(FFI $once, int $code): void
 {

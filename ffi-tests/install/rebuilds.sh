@@ -21,7 +21,7 @@ add_subdirectory(onceflight)
 END
 printf '#include <stdlib.h>\nvoid onceflight_function(void) { abort(); }\n' >library.c
 gcc -fPIC -c library.c && ar rcs libonceflight.a library.o &&
-    gcc -shared -Wl,-soname,libonceflight.so.0 library.o -o libonceflight.so || exit 2
+    gcc -shared -Wl,-soname,libonceflight.so.1 library.o -o libonceflight.so || exit 2
 # Like Cargo, the script leaves an up-to-date library untouched.
 cat >cargo <<END
 #!/bin/bash

@@ -15,7 +15,7 @@ DESTDIR=$work "$root/packaging/install.sh" /opt/onceflight "$libraries" || exit 
 mv "$prefix" "$moved" # Moving the installation exposes any absolute path in it.
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml" | head -n 1)
 later_as_text=0.1.9 # This earlier release would sort after 0.1.10 if versions were compared as text.
-soname=libonceflight.so.${version%%.*}
+soname=libonceflight.so.1
 export PKG_CONFIG_LIBDIR=$moved/lib/pkgconfig
 unset PKG_CONFIG_PATH LD_LIBRARY_PATH CMAKE_PREFIX_PATH CPATH LIBRARY_PATH
 
@@ -25,9 +25,9 @@ unset PKG_CONFIG_PATH LD_LIBRARY_PATH CMAKE_PREFIX_PATH CPATH LIBRARY_PATH
 is_installed() {
     ls "$moved"/include/onceflight{.h,.hpp,-async.hpp,-asio.hpp} &&
         cmp "$root/include/tsan.supp" "$moved/share/onceflight/tsan.supp" &&
-        test -f "$moved/lib/libonceflight.a" && test ! -L "$moved/lib/libonceflight.so.$version" &&
-        test "$(readlink -f "$moved/lib/libonceflight.so")" = "$(readlink -f "$moved/lib/libonceflight.so.$version")" &&
-        test "$(readlink "$moved/lib/$soname")" = "libonceflight.so.$version" &&
+        test -f "$moved/lib/libonceflight.a" && test ! -L "$moved/lib/$soname.$version" &&
+        test "$(readlink -f "$moved/lib/libonceflight.so")" = "$(readlink -f "$moved/lib/$soname.$version")" &&
+        test "$(readlink "$moved/lib/$soname")" = "$soname.$version" &&
         readelf -d "$moved/lib/libonceflight.so" | grep "SONAME.*\[$soname\]"
 }
 

@@ -21,7 +21,7 @@ static="$libraries/libonceflight.a $(cat "$root/packaging/static-libs") $(advise
 ! command -v ld.lld >/dev/null || static+=" -fuse-ld=lld" # lld links five times as fast.
 shared="-L$work -lonceflight -Wl,-rpath,$work $(advised -Wl,-B)"
 # The loader needs a file named after the soname, which the build directory lacks.
-for name in libonceflight.so libonceflight.so.0; do ln -s "$libraries/libonceflight.so" "$work/$name"; done
+for name in libonceflight.so libonceflight.so.1; do ln -s "$libraries/libonceflight.so" "$work/$name"; done
 
 # reloads EXPORTED COMMAND... builds a plugin twice with the command, and loads both builds. EXPORTED says whether later
 # plugins may see the library's functions.

@@ -21,7 +21,7 @@ cmake_options=(-DCMAKE_SYSTEM_NAME=Darwin -DCMAKE_SYSTEM_VERSION=20 -DCMAKE_C_CO
 # loads_through_rpath PROGRAM DIRECTORY checks the load commands by which the program would find the library.
 loads_through_rpath() {
     llvm-objdump --macho --private-headers "$1" >"$work/commands" &&
-        grep -F 'name @rpath/libonceflight.dylib ' "$work/commands" && grep -F "path $2" "$work/commands"
+        grep -F 'name @rpath/libonceflight.1.dylib ' "$work/commands" && grep -F "path $2" "$work/commands"
 }
 
 links_with_pkg_config() {

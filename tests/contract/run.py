@@ -104,7 +104,7 @@ def build(adapter: str, checkout: Path, libraries: Path, folder: Path) -> list[s
     if not folder.exists():
         folder.mkdir()
         # The loader looks for the soname, which only an installation has as a file.
-        (folder / "libonceflight.so.0").symlink_to(libraries / "libonceflight.so")
+        (folder / "libonceflight.so.1").symlink_to(libraries / "libonceflight.so")
     compiler = ["cc", "-std=c11"] if language == "c" else ["c++", "-std=c++17"]
     source = HERE / f"adapters/{language}.{language}"
     flags = ["-Wall", "-Wextra", "-Werror", "-pthread", f"-I{checkout}/include", f"-Wl,-rpath,{folder}"]
