@@ -34,10 +34,8 @@ class DefaultTtl(unittest.TestCase):
                 for when in ("+0h", "+1h", "+48h")
             ]
 
-    def test_result_never_expires_and_an_old_replay_warns_once(self):
-        today, soon, later = self.outputs()
-        self.assertEqual((today, soon), ("charged\n", ""))
-        self.assertRegex(later, r"^WARNING:onceflight:.*more than a day ago.*completed_ttl.*\n$")
+    def test_result_never_expires(self):
+        self.assertEqual(self.outputs(), ["charged\n", "", ""])
 
     def test_explicit_ttl_applies(self):
         self.assertEqual(self.outputs("86400"), ["charged\n", "", "charged\n"])

@@ -3,8 +3,8 @@
 #[cfg(feature = "servers")]
 pub(super) mod checkpoint_numbers;
 pub(super) mod expiry_grace;
-pub(crate) mod legacy;
 pub(super) mod process_local;
 #[cfg(any(feature = "servers", feature = "sqlite"))]
 pub(super) mod redact;
 pub(super) mod rules;
+pub(super) mod undecided_response;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, FOREVER, NEVER, Timestamp};
 use crate::store::common::expiry_grace::grace;
-use crate::store::common::legacy::is_undecided;
 use crate::store::common::rules::RecordSummary;
+use crate::store::common::undecided_response::is_undecided;
 use crate::store::{
     Claim, Claimed, Grant, Held, Record, RecordId, RecordKey, RecordState, Response, Settled,
     Token, Undecided,
