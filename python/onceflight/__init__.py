@@ -8,6 +8,7 @@ with Table(completed_ttl=0.5) as table:
 
 from . import no_result as no_result
 from ._native import Key
+from ._native import VERSION as _VERSION
 from ._native import lib as _lib
 from ._operators import Record
 from ._records import Unreadable
@@ -49,7 +50,7 @@ from .sessions import SessionResponse, Sessions, SessionStats
 from .statements import sql
 from .table import Stats, Table
 
-__version__ = "0.1.11"
+__version__ = _VERSION
 library_version: str = _lib.version_string().decode()
 
 __all__ = [
