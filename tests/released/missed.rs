@@ -1,4 +1,5 @@
-//! A follower of 9e3ecfd requests a missed response, and finds the copy in the format that it reads.
+//! The formats of a request for a missed response and of its copy, as 9e3ecfd stored them. Both
+//! records last only seconds, so this file holds their bytes instead of a dump.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -22,6 +22,7 @@ PATIENCE = 120
 OUTPUT = r"printf 'out \377\n'; printf 'err\n' >&2; exit ${CODE:-9}"
 ADA, BOB = {"Authorization": "Bearer ada"}, {"Authorization": "Bearer bob"}
 API_KEY = {"X-API-Key": "ada"}
+LOGIN = {"Cookie": "sid=ada"}
 CART = {"Cookie": "cart=ada"}
 SESSION = ["--caller-cookie", "sid"]
 MISSING_COMMAND = "/no/such/command"
@@ -167,6 +168,13 @@ def write_orders_of_guests(store: Sqlite) -> None:
         assert old.order(uuid(8), {**API_KEY, **CART}) == old.order("13", {**API_KEY, **CART}) == "201 old"
 
 
+def write_orders_with_old_names(store: Sqlite) -> None:
+    with proxy(store, b"old", "--old-names") as old:
+        assert old.order(uuid(9), ADA) == old.order("14", ADA) == "201 old"
+    with proxy(store, b"old", "--old-names", *SESSION) as old:
+        assert old.order(uuid(10), LOGIN) == old.order("15", LOGIN) == "201 old"
+
+
 def write(release: str) -> None:
     with closing(Sqlite()) as store:
         client_id = write_orders(store)
@@ -175,6 +183,8 @@ def write(release: str) -> None:
             write_orders_with_api_key(store)
             if release != "30fc792":
                 write_orders_of_guests(store)
+        if release == "4992602":
+            write_orders_with_old_names(store)
         store.save(f"{release}/proxy", client_id=client_id)
     if release != "d6d4f8b":  # It had no command `run`.
         with closing(Sqlite()) as store:
@@ -290,6 +300,10 @@ class JobsOfA46b73a(JobsOf82f168f):
     fixture = "a46b73a/jobs"
 
 
+class JobsOf4992602(JobsOf82f168f):
+    fixture = "4992602/jobs"
+
+
 class Orders(Case):
     fixture, has_notes = "5f91736/proxy", True
 
@@ -403,6 +417,27 @@ class OrdersOf9e3ecfd(OrdersOfCcb6520):
 
 class OrdersOfA46b73a(OrdersOfCcb6520):
     fixture = "a46b73a/proxy"
+
+
+class OrdersOf4992602(OrdersOfCcb6520):
+    """That release was the last to store a copy of a UUID's record, and to have the flag `--old-names`."""
+
+    fixture = "4992602/proxy"
+
+    def test_evicted_uuid_is_free_despite_its_copy(self) -> None:
+        with proxy(self.store, b"new", "--at-most-once") as new:
+            # The first copy is completed, and a crash has left the second in progress.
+            for key in (uuid(0), uuid(4)):
+                self.assertEqual(call(self.store, "evict", "--url", "http://shop.example/orders", "--key", key)[0], 0)
+                self.assertEqual(new.order(key, ADA), "201 new")
+
+    def test_order_with_an_old_name_is_replayed(self) -> None:
+        with proxy(self.store, b"new") as new:
+            for key in (uuid(9), "14"):
+                self.assertEqual(new.order(key, ADA), "201 old")
+        with proxy(self.store, b"new", *SESSION) as new:
+            for key in (uuid(10), "15"):
+                self.assertEqual(new.order(key, LOGIN), "201 old")
 
 
 class OrdersOfD6d4f8b(Orders):

@@ -103,3 +103,7 @@ class ReadersOf9e3ecfd(Readers):
 
 class ReadersOfA46b73a(Readers):
     fixture = "a46b73a/readers"
+
+
+class ReadersOf4992602(Readers):
+    fixture = "4992602/readers"
