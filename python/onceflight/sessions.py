@@ -275,7 +275,7 @@ class Sessions:
     ) -> None:
         """Changes the limits that are given, by an entry of the log: all replicas change them at the same point.
         ``refuse_when_full`` can only be turned on. If there are too many sessions for the new limits, the table drops
-        those that were used least recently. Older releases can't read a snapshot of such a table.
+        those that were used least recently.
         """
         bytes_kept = max_response_len, max_session_bytes, max_bytes
         limits = _limits(max_sessions, window, timeout_ms, *bytes_kept, refuse_when_full)
@@ -286,8 +286,7 @@ class Sessions:
         """Switches to incarnations that stay unique after a restore from a backup.
 
         In a new cluster, call this on every replica's empty table, before the first entry. If the log was started
-        without that call, apply this as a log entry. Releases that lack this method cannot read the table's snapshots
-        afterwards, so replace those first.
+        without that call, apply this as a log entry.
         """
         with self._turn:
             check(quick.sessions_upgrade(self._at))

@@ -212,8 +212,7 @@ impl SessionTable {
     /// Otherwise incarnations may come from a plain counter.
     ///
     /// If the log was started without that call, apply this as a log entry, so that all replicas
-    /// switch at the same point. Releases that lack this method cannot read the table's snapshots
-    /// afterwards, so replace those first.
+    /// switch at the same point.
     ///
     /// # Errors
     /// [`Invalid`](ErrorKind::Invalid): a request is still in progress.

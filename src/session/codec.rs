@@ -63,8 +63,7 @@ use crate::fingerprint::Fingerprint;
 
 const MAGIC: &[u8; 8] = b"1flight\n";
 const VERSION: u32 = 1;
-/// The format version that is written if any flag is set. Readers of version 1 reject this version.
-/// That is intended, because they could not correctly apply the log of a table with flags.
+/// The format version that is written if any flag is set, because version 1 has no field for them.
 const VERSION_WITH_FLAGS: u32 = 2;
 
 const REFUSE_WHEN_FULL: u32 = 1;

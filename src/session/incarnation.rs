@@ -4,9 +4,8 @@
 //! between the backup and the restore. An incarnation therefore combines the count with a tag
 //! derived from the client name and nonce.
 //!
-//! The first releases issued and accepted only the plain count. This version must apply their logs
-//! with the same effect, and those releases must be able to apply the log of a mixed-version
-//! cluster. The log itself therefore determines the numbering scheme:
+//! A stored log may use only plain counts, and applying it again must have the same effect. The log
+//! itself therefore determines the numbering scheme:
 //!
 //! | [`Numbering`] | The log contains | `register` returns | Clients may send |
 //! |-|-|-|-|

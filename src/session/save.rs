@@ -13,7 +13,7 @@
 //! Each session row has a *stamp*, which is the value of a counter that increases with every use of
 //! a session. Each table starts that counter at a random number, so the table's stamp range
 //! identifies its own rows. [`SessionTable::load`] skips all other rows, and the next save deletes
-//! them. The first releases neither wrote nor read the stamp range.
+//! them.
 
 use super::SessionTable;
 use super::client::Session;
@@ -102,8 +102,8 @@ pub trait Save {
 /// The stamp range that identifies a table's rows.
 struct Stamps {
     base_stamp: u64,
-    /// The end of the range. The first releases wrote no range, so this is `None` for their table
-    /// rows, and all session rows then belong to the table.
+    /// The end of the range. It is `None` for a table row without a range, and all session rows
+    /// then belong to the table.
     last: Option<u64>,
 }
 

@@ -13,8 +13,7 @@
 //! The in-memory table is a cache of the file. Every transaction compares the file's change counter
 //! with the cached counter, so correctness depends neither on how the previous call ended nor on
 //! other writers. For each recent change, a circular change log lists the clients whose rows were
-//! written. The first releases do not write this log, so a process that finds a gap in it reloads
-//! all sessions.
+//! written. A process that finds a gap in it reloads all sessions.
 //!
 //! A replay or rejection changes only the in-memory table, where it updates the session's last use,
 //! its acknowledgement and the log time. A crash may lose those updates. The loss is safe. The
@@ -247,8 +246,7 @@ impl DurableSessions {
         self.change(|table| table.expire(now_ms))
     }
 
-    /// Calls [`SessionTable::upgrade`] and commits the change. Older versions cannot open the file
-    /// afterwards.
+    /// Calls [`SessionTable::upgrade`] and commits the change.
     ///
     /// # Errors
     /// [`Store`](ErrorKind::Store), [`Format`](ErrorKind::Format), [`Forked`](ErrorKind::Forked).

@@ -283,7 +283,7 @@ fn next_leader_replaces_the_note() {
         assert!(matches!(server.begin(&keyed), Ok(Begin::Lead(_))));
         let found = server.table().undecided(9).unwrap().remove(0);
         assert_eq!(found.note, Some(format!("{NOTE}, user {user}")));
-        // This evicts the record as an earlier release does, which leaves its note behind.
+        // Evicting through the store instead of the table leaves the record's note behind.
         assert!(server.table().store().evict(&found.key, Instant::now() + MAX_WAIT).unwrap());
     }
 }

@@ -155,7 +155,7 @@ fn slow_check_postpones_the_next_one() {
     assert!(start.elapsed() > 9 * DELAY);
 }
 
-/// Requests a missed response as a follower of any release does, and returns the key of the copy.
+/// Requests a missed response as a follower does, and returns the key of the copy.
 fn request_copy(process: &Process, key: &str) -> RecordKey {
     let owner = Fingerprint::of([b""]);
     let scope = [&b"\0onceflight: missed"[..], owner.as_bytes()].concat();

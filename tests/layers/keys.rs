@@ -378,8 +378,7 @@ fn proxy_in_front_receives_the_settlement() {
     });
 }
 
-/// Earlier releases forwarded the first client's `Accept-Encoding`, and so stored compressed
-/// responses.
+/// A store may hold responses that were compressed for their first client.
 #[test]
 fn stored_gzip_is_decompressed_for_clients_without_gzip() {
     let (text, mut packed) =

@@ -511,7 +511,7 @@ fn two_applications_on_one_host_keep_separate_client_ids() {
     assert_eq!(ada.order(&forum, "2", ""), "led");
     assert_eq!(ada.order(&shop, "2", ""), "replayed");
     assert_eq!(ada.order(&forum, "2", ""), "replayed");
-    // Older releases used one name for all client IDs.
+    // A browser may still hold its client ID in a cookie that has no suffix.
     let client_id = ada.0.remove("onceflight-sid").unwrap();
     ada.0.insert("onceflight".into(), client_id);
     assert_eq!(ada.order(&shop, "2", ""), "replayed");

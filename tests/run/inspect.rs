@@ -1,4 +1,4 @@
-//! `inspect` lists the jobs of a store, including those that earlier versions recorded.
+//! `inspect` lists the jobs of a store, including those whose records lack the optional members.
 
 use std::time::{Duration, Instant};
 
@@ -73,9 +73,9 @@ pub fn store_record(site: &Site, scope: &str, key: &str, data: impl FnOnce(u64) 
     assert_eq!(store.complete(&key, held, &response, hour, deadline).unwrap(), Settled::Done);
 }
 
-/// Stores a successful result in the format of 0.1.0, which has no end time, output length, capture
-/// flag, command hash or record of the last run. Each chunk of stdout is given with its offset.
-fn store_legacy_result(site: &Site, key: &str, chunks: &[(u64, &str)]) {
+/// Stores a successful result without an end time, output length, capture flag, command hash or
+/// record of the last run. Each chunk of stdout is given with its offset.
+fn store_minimal_result(site: &Site, key: &str, chunks: &[(u64, &str)]) {
     store_record(site, "onceflight-run", key, |epoch| {
         let run = json!({
             "asked": 1_767_225_600, "at_most_once": false, "epoch": epoch, "host": "anna",
@@ -95,7 +95,7 @@ fn store_legacy_result(site: &Site, key: &str, chunks: &[(u64, &str)]) {
 #[test]
 fn results_of_the_previous_release_are_listed_and_replayed() {
     let site = Site::shared();
-    store_legacy_result(&site, "whole", &[(0, "report\n")]);
+    store_minimal_result(&site, "whole", &[(0, "report\n")]);
     let row = "whole\tcompleted\t0\tanna\t2026-01-01T00:00:00Z\t-\n";
     site.shell("$PROGRAM inspect").assert_exit(0, row);
     site.run("--key whole", "echo again").assert_exit(0, "report\n").assert_no_stderr();
@@ -104,7 +104,7 @@ fn results_of_the_previous_release_are_listed_and_replayed() {
     site.run("--key whole --ttl 0 --anew", "exit 3").assert_exit(3, "");
     assert_eq!(last_run_of(&site, "whole"), Some(("completed".into(), Some(3))));
 
-    store_legacy_result(&site, "shortened", &[(0, "first\n"), (100, "last\n")]);
+    store_minimal_result(&site, "shortened", &[(0, "first\n"), (100, "last\n")]);
     site.run("--key shortened", "echo again")
         .assert_exit(125, "first\nlast\n")
         .assert_stderr("truncated");

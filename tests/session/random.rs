@@ -317,7 +317,7 @@ impl Client {
         let current = model.sessions().find(|session| session.client == client);
         let current = current.map_or(0, |session| session.incarnation);
         match random.within(0..13) {
-            // The untagged incarnation, as the first releases issued it.
+            // The untagged incarnation, which is the plain count.
             12 => model.session_of(client).unwrap_or(0),
             0 => current.saturating_sub(1),
             1 => current + 1,

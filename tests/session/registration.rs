@@ -95,10 +95,10 @@ fn incarnation_fits_in_53_bits() {
     }
 }
 
-/// The first releases issued the incarnations 1, 2, 3, and so on, which appear in their logs.
-/// Applying such a log to a new table must give the same state as a snapshot from those releases.
+/// A stored log may have the incarnations 1, 2, 3, and so on. Applying it to a new table must give
+/// the same state as applying it to a snapshot of format 1.
 #[test]
-fn first_release_log_gives_same_state() {
+fn untagged_log_gives_same_state() {
     let apply = |mut table: SessionTable| {
         assert!(table.open_session(A) != table.open_session(B));
         table.lead(&SessionRequest::new(B, 2, 1), b"of b");
@@ -111,10 +111,10 @@ fn first_release_log_gives_same_state() {
     };
     let new = apply(table()).bytes();
     assert_eq!(apply(untagged(&table())).bytes(), new);
-    assert_eq!(1_u32.to_le_bytes(), new[8..12], "a version that they can read");
+    assert_eq!(1_u32.to_le_bytes(), new[8..12], "the snapshot keeps format 1");
 }
 
-/// An implicit first request could also come from the first releases.
+/// An implicit first request could also begin a log of untagged incarnations.
 #[test]
 fn implicit_first_request_selects_untagged_incarnations() {
     let mut table = table();
@@ -122,7 +122,7 @@ fn implicit_first_request_selects_untagged_incarnations() {
     table.lead(&SessionRequest::implicit(B, 1), b"");
     assert_eq!(1_u32.to_le_bytes(), table.bytes()[8..12]);
     assert_eq!(3, table.open_session(b"c"));
-    // A tagged incarnation, which the first releases would reject, proves that none is running.
+    // A tagged incarnation proves that this is no such log.
     table.lead(&SessionRequest::new(A, early, 1), b"");
     assert!(table.open_session(b"d") > 4);
     table.lead(&SessionRequest::new(b"c", 3, 1), b"");
@@ -138,9 +138,9 @@ fn new_log_can_start_with_upgrade() {
     table.lead(&SessionRequest::new(A, incarnation, 1), b"");
 }
 
-/// Replicas of both releases must agree until all of them have been updated.
+/// A replica that restores a snapshot of format 1 must apply the rest of its log as the others did.
 #[test]
-fn first_release_table_is_untagged_until_upgraded() {
+fn format_1_table_is_untagged_until_upgraded() {
     let mut table = untagged(&table());
     assert_eq!((1, 2), (table.open_session(A), table.open_session(B)));
     let mut table = SessionTable::restore(&table.bytes()).unwrap();

@@ -301,7 +301,7 @@ fn overflowing_stamp_is_rejected() {
     row[..8].copy_from_slice(&u64::MAX.to_le_bytes());
     *row = with_checksum(std::mem::take(row));
     assert_eq!(Format, kind(rows.load()));
-    // The first releases wrote no stamp range in the table row.
+    // A stored table row may have no stamp range.
     rows.table.truncate(rows.table.len() - 8 - 2 * 8);
     rows.table = with_checksum(std::mem::take(&mut rows.table));
     assert_eq!(Format, kind(rows.load()));

@@ -21,8 +21,7 @@ pub fn with(configure: impl FnOnce(Builder) -> Builder) -> SessionTable {
     configure(SessionTable::builder().window(4)).build().expect("valid limits")
 }
 
-/// Converts a new table to the first releases' format, in which incarnations are 1, 2, 3, and so
-/// on.
+/// Converts a new table to format 1, in which incarnations are 1, 2, 3, and so on.
 pub fn untagged(table: &SessionTable) -> SessionTable {
     let bytes = table.bytes();
     let end = bytes.len() - 8;

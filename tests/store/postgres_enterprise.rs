@@ -1,5 +1,5 @@
 //! Postgres in enterprise setups: publications, minimal privileges, a schema per tenant, and
-//! programs of an older release.
+//! programs that call the claim function.
 
 use std::env;
 
@@ -112,9 +112,9 @@ fn tenants_with_equal_keys_do_not_wait_for_each_other() {
     }
 }
 
-/// Epochs could decrease if an older release's function generated one concurrently with a claim.
+/// Epochs could decrease if the function `onceflight_claim` generated one during a claim.
 #[test]
-fn claim_and_released_function_exclude_each_other() {
+fn claim_and_function_exclude_each_other() {
     let schema = Schema::new();
     let store = schema.open();
     let by_function = |tx: &mut Transaction<'_>| {

@@ -334,7 +334,7 @@ mod tests {
         bytes
     }
 
-    /// Records outlive the release that wrote them, so this layout must remain readable.
+    /// Stored records have this layout, so it must remain readable.
     #[test]
     fn version_1_is_laid_out_as_documented() {
         let fixed = [

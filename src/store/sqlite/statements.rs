@@ -17,11 +17,11 @@ macro_rules! columns {
 /// SQL condition: the lease was written since the last reboot.
 ///
 /// Processes may see different IDs for the same boot: containers can have their own, and a process
-/// that cannot read the ID uses zeros, as all processes on macOS did before 0.1.2. If the IDs
-/// differ, the condition compares the remaining lease on both clocks: `lease_until` is its end on
-/// the boot clock, and `expires - keep` is its end on the wall clock. A reboot resets only the boot
-/// clock, which makes the two values differ by the whole previous uptime. A difference of less than
-/// half that uptime therefore means that there was no reboot.
+/// that cannot read the ID uses zeros. If the IDs differ, the condition compares the remaining
+/// lease on both clocks: `lease_until` is its end on the boot clock, and `expires - keep` is its
+/// end on the wall clock. A reboot resets only the boot clock, which makes the two values differ by
+/// the whole previous uptime. A difference of less than half that uptime therefore means that there
+/// was no reboot.
 ///
 /// If `keep` is NULL, there is no wall-clock time to compare. An ID of zeros then matches any boot,
 /// because a late takeover is safer than a second execution.

@@ -1,5 +1,5 @@
-//! The stored format of a run. Other versions of the program read this format, so JSON members can
-//! be added, but must not be changed or removed.
+//! The stored format of a run. Stored records must stay readable, so JSON members can be added,
+//! but must not be changed or removed.
 //!
 //! | Field of the record | Content |
 //! |-|-|
@@ -36,10 +36,10 @@ pub struct Run {
     pub is_captured: bool,
     /// The hash of the command line, for a run with `--anew` and `--key`.
     command: Option<String>,
-    /// When the job ended. Checkpoints and the records of earlier versions lack this.
+    /// When the job ended. A checkpoint lacks this, and a stored result may lack it too.
     pub ended: Option<i64>,
-    /// The number of bytes that the job wrote to stdout. Checkpoints and the records of earlier
-    /// versions lack this.
+    /// The number of bytes that the job wrote to stdout. A checkpoint lacks this, and a stored
+    /// result may lack it too.
     pub stdout_len: Option<u64>,
     /// Whether a later command has stored this result again, because it could not start its own
     /// job. The ID and the epoch are then those of that command.

@@ -44,8 +44,8 @@ struct Search {
     /// The ticket, and the lead that was in progress when the follower made its request.
     ticket: Option<(u64, SeenLead)>,
     next_request: Timestamp,
-    /// Whether the request has needed a renewal. The leads may have no responses, or belong to an
-    /// earlier release, so the follower then looks for its copy only with each renewal.
+    /// Whether the request has needed a renewal. The leads may have no responses to copy, so the
+    /// follower then looks for its copy only with each renewal.
     is_unanswered: bool,
     /// The last lead that turned out not to have replaced a response.
     ignored_epoch: Option<u64>,

@@ -1,8 +1,8 @@
 //! Released records that keep a *summary* of how their lead ended.
 //!
-//! In every release, a claim replaces a released record that has no checkpoint, whatever its
-//! fingerprint. The summary is stored in place of that fingerprint. It therefore never changes the
-//! outcome of a claim, and the next lead erases it, even in a release that has no summaries.
+//! A claim replaces a released record that has no checkpoint, whatever its fingerprint. The summary
+//! is stored in place of that fingerprint. It therefore never changes the outcome of a claim, and
+//! the next lead erases it.
 //!
 //! The row has state 3, the lead's token and epoch, and an expiry, after which a purge deletes it.
 //! The summary is opaque here. `python/onceflight/_once/polls.py` defines its stored format.

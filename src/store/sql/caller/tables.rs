@@ -66,8 +66,8 @@ async fn warn_if_hiding(db: &Caller) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns whether all objects exist, including those that only older releases need. Fails if the
-/// tables were dropped.
+/// Returns whether all objects exist, including those that only the statement `Claim` needs. Fails
+/// if the tables were dropped.
 pub(super) async fn exist(db: &Caller) -> Result<bool, Error> {
     match db.dialect.kind {
         Sqlite => {
