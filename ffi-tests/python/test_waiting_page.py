@@ -1,14 +1,8 @@
-"""Tests a double click at a slow bank over HTTP, in Flask and Django, with two workers.
-
-With `--all`, the other worker runs the Python package of release 0.1.6, which needs the git history. Its library is
-$ONCEFLIGHT_TEST_RELEASED_LIBRARY, or else the current one.
-"""
+"""Tests a double click at a slow bank over HTTP, in Flask and Django, with two workers."""
 
 import http.client
-import os
 import re
 import shutil
-import subprocess
 import tempfile
 import unittest
 import uuid
@@ -25,10 +19,8 @@ from sqlalchemy import NullPool, create_engine, make_url
 
 from onceflight.sqlalchemy import decide, unknown_outcomes
 
-from support import LIBRARY, PATIENCE, ROOT, until
+from support import PATIENCE, until
 
-HERE = Path(__file__).resolve().parent
-RELEASE = "0de15633"
 BROWSER = {
     "Host": "shop.example",
     "Accept": "text/html",
@@ -104,15 +96,7 @@ class WaitingPage:
         cls.addClassCleanup(shutil.rmtree, cls.folder)
         cls.url = cls.database()
         cls.server = cls.serve()
-        cls.other = cls.serve_release() if os.environ.get("ONCEFLIGHT_TEST_ALL") else cls.serve()
-
-    @classmethod
-    def serve_release(cls):
-        archive = subprocess.run(["git", "archive", RELEASE, "python"], cwd=ROOT, stdout=subprocess.PIPE, check=False)
-        assert archive.returncode == 0, f"commit {RELEASE} is missing; in a shallow clone, run git fetch --unshallow"
-        subprocess.run(["tar", "-x"], input=archive.stdout, cwd=cls.folder, check=True)
-        library = os.environ.get("ONCEFLIGHT_TEST_RELEASED_LIBRARY", LIBRARY)
-        return cls.serve(PYTHONPATH=f"{cls.folder / 'python'}:{HERE}", ONCEFLIGHT_LIBRARY=library)
+        cls.other = cls.serve()
 
     @classmethod
     def database(cls):
@@ -231,7 +215,7 @@ class WaitingPage:
             self.assert_page(customer.poll(), MAY_BE_CHARGED)
             self.assert_page(customer.click("good", server), RECEIPT)
 
-    def test_the_script_of_the_released_page_is_unchanged(self):
+    def test_the_script_of_the_page_is_unchanged(self):
         """A Content Security Policy may allow that script by its hash."""
         script = '<script>setTimeout(() => document.getElementById("wait").submit(), 2000)</script>'
         self.assertIn(script, self.double_click("plain", "good").waiting_page.text)
@@ -284,15 +268,15 @@ class WaitingPage:
             customer.click("times-out", server, Authorization="Bearer renewed")
             self.assert_page(customer.poll(), MAY_BE_CHARGED)
 
-    def test_either_click_may_reach_the_released_worker(self):
+    def test_either_click_may_reach_the_other_worker(self):
         for view in "lock", "key":
             for servers in (self.other, self.server), (self.server, self.other):
                 self.assert_page(self.double_click(view, "good", *servers).poll(), RECEIPT)
-                self.assert_page(self.double_click(view, "declined", *servers).poll(), MAY_BE_CHARGED)
+                self.assert_page(self.double_click(view, "declined", *servers).poll(), NOT_ACCEPTED)
 
-    def test_a_poll_may_reach_the_released_worker(self):
+    def test_a_poll_may_reach_the_other_worker(self):
         for view in "lock", "key":
-            for card, expected in ("good", RECEIPT), ("declined", MAY_BE_CHARGED):
+            for card, expected in ("good", RECEIPT), ("declined", NOT_ACCEPTED):
                 customer = self.double_click(view, card)
                 self.assert_page(customer.poll(self.other), expected)
                 self.assertEqual(customer.cards_tried(), [card])

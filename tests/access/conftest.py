@@ -1,4 +1,4 @@
-"""Provides the servers of this checkout and of the previous release, which share their stores."""
+"""Provides the servers of this checkout, and the build of the previous release."""
 
 import os
 from pathlib import Path
@@ -11,28 +11,28 @@ TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 
 
 def pytest_addoption(parser):
-    parser.addoption("--previous", type=Path, help="also test beside the release that is built in this checkout")
+    parser.addoption("--previous", type=Path, help="also test an upgrade from the release that is built there")
 
 
 def pytest_collection_modifyitems(config, items):
     if config.getoption("--previous") is None:
-        config.hook.pytest_deselected(items=[item for item in items if "previous" in item.fixturenames])
-        items[:] = [item for item in items if "previous" not in item.fixturenames]
+        config.hook.pytest_deselected(items=[item for item in items if "previous_checkout" in item.fixturenames])
+        items[:] = [item for item in items if "previous_checkout" not in item.fixturenames]
 
 
 @pytest.fixture(scope="session")
-def stores(tmp_path_factory):
-    return tmp_path_factory.mktemp("stores")
+def current_checkout():
+    """Returns the folders of the source and of the build."""
+    return ROOT, TARGET / "debug"
 
 
 @pytest.fixture(scope="session")
-def current(stores):
-    with running_servers(ROOT, TARGET / "debug", stores) as servers:
-        yield servers
-
-
-@pytest.fixture(scope="session")
-def previous(stores, pytestconfig):
+def previous_checkout(pytestconfig):
     checkout = pytestconfig.getoption("--previous").resolve()
-    with running_servers(checkout, checkout / "target/debug", stores) as servers:
+    return checkout, checkout / "target/debug"
+
+
+@pytest.fixture(scope="session")
+def current(current_checkout, tmp_path_factory):
+    with running_servers(*current_checkout, tmp_path_factory.mktemp("stores")) as servers:
         yield servers

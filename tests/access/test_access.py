@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import pytest
 from scenarios import PAYLOAD, RETRIES, SCENARIOS
-from servers import GROUPS
+from servers import GROUPS, running_servers
 
 TIMEOUT = 60
 ORDINARY_KEY = "order-7"
@@ -66,7 +66,7 @@ def read_tables():
 
 def send(address, path, name, headers, payload):
     with closing(HTTPConnection(address, timeout=TIMEOUT)) as connection:
-        # Two releases must see the same host, as they would behind a load balancer.
+        # The host stays the same when an upgrade changes the port.
         connection.request("POST", path, payload, {"Host": "127.0.0.1", "X-Request": name, **headers})
         response = connection.getresponse()
         has_cookie = "customer=" in response.getheader("Set-Cookie", "")
@@ -85,9 +85,8 @@ def describe(reply, *, is_retry):
     return DISCLOSED_WITH_COOKIE if reply.has_cookie else DISCLOSED
 
 
-def result_of(title, cell, first_servers, second_servers):
-    """Sends a scenario's two requests for a new order, and describes what happens to the second."""
-    scenario = SCENARIOS[title]
+def send_first(title, cell, servers):
+    """Sends a scenario's first request for a new order, and returns that order."""
     if cell.key == ROUTE_KEY:
         route = "pay"
         key = {}
@@ -95,10 +94,21 @@ def result_of(title, cell, first_servers, second_servers):
         route = "orders"
         key = {"Idempotency-Key": str(uuid.uuid4()) if cell.key == UUID_KEY else cell.key}
     path = f"/{cell.server}/{route}/{uuid.uuid4().hex}"
-    first = send(first_servers[cell.server], path, "first", scenario.first_headers | key, PAYLOAD)
+    first = send(servers[cell.server], path, "first", SCENARIOS[title].first_headers | key, PAYLOAD)
     assert first == Reply(HTTPStatus.OK, "first", has_cookie=True), cell
-    second = send(second_servers[cell.server], path, "second", scenario.second_headers | key, scenario.second_payload)
+    return path, key
+
+
+def send_second(title, cell, servers, order):
+    """Sends a scenario's second request, and describes what happens to it."""
+    scenario = SCENARIOS[title]
+    path, key = order
+    second = send(servers[cell.server], path, "second", scenario.second_headers | key, scenario.second_payload)
     return describe(second, is_retry=title in RETRIES)
+
+
+def result_of(title, cell, servers):
+    return send_second(title, cell, servers, send_first(title, cell, servers))
 
 
 def test_the_tables_have_one_result_for_each_scenario_server_and_key():
@@ -118,18 +128,15 @@ def test_each_disclosure_and_second_execution_cites_the_manual():
 @pytest.mark.parametrize("title", SCENARIOS)
 def test_who_receives_the_response(current, title):
     expected = {cell: row.result for row in read_tables()[title] for cell in row.cells}
-    assert {cell: result_of(title, cell, current, current) for cell in CELLS} == expected
+    assert {cell: result_of(title, cell, current) for cell in CELLS} == expected
 
 
-@pytest.mark.parametrize("title", SCENARIOS)
-def test_an_upgrade_adds_no_disclosure_or_execution(current, previous, title):
-    deployments = {
-        "the previous release stores": (previous, current),
-        "the previous release replays": (current, previous),
-        "the upgrade is complete": (current, current),
-    }
-    for cell in CELLS:
-        before = result_of(title, cell, previous, previous)
-        for name, servers in deployments.items():
-            after = result_of(title, cell, *servers)
-            assert SEVERITY.get(after, 0) <= SEVERITY.get(before, 0), (cell, name)
+def test_an_upgrade_adds_no_disclosure_or_execution(current_checkout, previous_checkout, tmp_path):
+    cases = [(title, cell) for title in SCENARIOS for cell in CELLS]
+    with running_servers(*previous_checkout, tmp_path) as previous:
+        before = {case: result_of(*case, previous) for case in cases}
+        orders = {case: send_first(*case, previous) for case in cases}
+    with running_servers(*current_checkout, tmp_path) as upgraded:
+        after = {case: send_second(*case, upgraded, orders[case]) for case in cases}
+    worse = {case: after[case] for case in cases if SEVERITY.get(after[case], 0) > SEVERITY.get(before[case], 0)}
+    assert worse == {}

@@ -21,6 +21,8 @@ from scenario import Scenario, load, parse
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
+# These belong to this checkout and to the release of previous.sh.
+SONAMES = ["libonceflight.so.1", "libonceflight.so.0"]
 
 # A scenario can need these capabilities, and also a language, an adapter, `memory` or `store`.
 CAPABILITIES = {
@@ -104,7 +106,8 @@ def build(adapter: str, checkout: Path, libraries: Path, folder: Path) -> list[s
     if not folder.exists():
         folder.mkdir()
         # The loader looks for the soname, which only an installation has as a file.
-        (folder / "libonceflight.so.1").symlink_to(libraries / "libonceflight.so")
+        for soname in SONAMES:
+            (folder / soname).symlink_to(libraries / "libonceflight.so")
     compiler = ["cc", "-std=c11"] if language == "c" else ["c++", "-std=c++17"]
     source = HERE / f"adapters/{language}.{language}"
     flags = ["-Wall", "-Wextra", "-Werror", "-pthread", f"-I{checkout}/include", f"-Wl,-rpath,{folder}"]
