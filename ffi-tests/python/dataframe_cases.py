@@ -89,6 +89,12 @@ class Batches(unittest.TestCase):
         self.assertEqual(self.results([1, 0], pandas.Series([3, 5]).loc[[1, 0]]), [5, 3])
         self.assertIs(type(self.results(["jam", "tea"], prices)[0]), int)
 
+    def test_function_that_sorts_its_keys_must_label_its_series(self):
+        with self.assertRaisesRegex(ValueError, "reordered"):
+            Table().run_many(["tea", "jam"], lambda keys: keys.sort() or pandas.Series([5, 3]))
+        labelled = Table().run_many(["tea", "jam"], lambda keys: keys.sort() or pandas.Series([5, 3], index=keys))
+        self.assertEqual(labelled, [3, 5])
+
     def test_series_that_could_give_a_key_the_wrong_result_is_rejected(self):
         self.assertRaisesRegex(TypeError, "tolist", self.results, ["jam", "tea"], pandas.Series([5, 3], index=[9, 4]))
         self.assertRaisesRegex(ValueError, "tolist.*to_dict", self.results, [1, 0], pandas.Series([5, 3]))

@@ -50,6 +50,18 @@ class Cases:
             keys = [uuid.uuid4(), uuid.uuid4()]
             self.assertEqual(self.open().run_many(keys, lambda _: result), ["x", "y"])
 
+    def test_function_that_reorders_its_keys_must_return_a_dict(self):
+        def sorting(make_results):
+            return lambda keys: keys.sort() or make_results(keys)
+
+        table = self.open(completed_ttl=60)
+        for make_results in (doubled, lambda keys: iter(doubled(keys))):
+            self.assertRaisesRegex(ValueError, "reordered.*dict", table.run_many, ["b", "a"], sorting(make_results))
+        by_key = sorting(lambda keys: dict(zip(keys, doubled(keys))))
+        self.assertEqual(table.run_many(["b", "a"], by_key), ["bb", "aa"])
+        self.assertEqual(table.run_many(["d", "c"], sorting(lambda keys: [None] * len(keys))), [None, None])
+        self.assertEqual(table.run_many(["f", "e"], lambda keys: doubled([keys.pop(0), keys.pop(0)])), ["ff", "ee"])
+
     def test_nothing_happened_releases_only_a_single_key_batch(self):
         def decline(keys):
             raise onceflight.NothingHappened
