@@ -9,7 +9,7 @@ import unittest
 import warnings
 from unittest import mock
 
-from onceflight import Mismatch, Table, dedupe
+from onceflight import InvalidArgument, Mismatch, Table, dedupe
 from onceflight._dedupe import module_check, owners
 
 from stores import Sqlite
@@ -349,6 +349,39 @@ class ForgetAndRenew(Sqlite, unittest.TestCase):
                 warnings.simplefilter("error")
                 table.forget("7")  # This key belongs to the table, not to a decorated function.
                 table.forget("8")
+
+
+class EvictScope(Sqlite, unittest.TestCase):
+    def test_only_that_functions_results_in_this_tables_scope_are_evicted(self):
+        north, south = (self.table(scope=tenant) for tenant in ("north", "south"))
+        evicted = [once(north, scope="embed", version=version)(lambda text: model) for version in (None, 2)]
+        spared = [once(north, scope=scope)(lambda text: model) for scope in ("embed_image", "embed@example.com")]
+        spared.append(once(south, scope="embed")(lambda text: model))
+        model = "old"
+        for function in evicted + spared:
+            function("tea")
+        model = "new"
+        self.assertEqual(north.evict_scope("embed"), 2)
+        self.assertEqual([function("tea") for function in evicted + spared], ["new"] * 2 + ["old"] * 3)
+
+    def test_deleting_a_tenant_spares_the_payments_of_a_function_with_its_name(self):
+        table, charges = self.table(at_most_once=True), []
+        charge = once(table, scope="billing")(charges.append)
+        charge(7)
+        self.table(scope="billing").run("profile", list)
+        self.assertEqual(table.evict_scope("billing"), 1)
+        self.assertRaisesRegex(InvalidArgument, "at_most_once.*forget", table.evict_scope, "billing")
+        charge(7)
+        self.assertEqual(charges, [7])
+        charge.forget(7), charge(7)
+        self.assertEqual(charges, [7, 7])
+
+    def test_function_with_stale_results_is_rejected(self):
+        table = self.table(completed_ttl=60, stale_for=60)
+        old = once(table, scope="embed")(lambda text: "old")
+        old("tea")
+        self.assertRaisesRegex(InvalidArgument, "stale_for.*version=", table.evict_scope, "embed")
+        self.assertEqual(once(table, scope="embed", version=2)(lambda text: "new")("tea"), "new")
 
 
 class OverAStore(Sqlite, unittest.TestCase):

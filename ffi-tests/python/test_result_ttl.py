@@ -86,19 +86,39 @@ class Cases:
             self.assertIn("its ttl function failed", message)
             self.assertNotIn("secret", log.records[0].getMessage())
 
+    def refresh(self, load, query):
+        """Calls ``load`` until its result is stale and a refresh has ended."""
+        calls = query.calls
+        until(lambda: (load(), wait_for_refreshes(), query.calls > calls)[-1], "a refresh")
+
     def test_refresh_has_the_ttl_of_its_result(self):
         for background in (True, False):
-            query = Query(["old", BRIEF], ["none", 0], ["new", LONG])
+            query = Query(["old", BRIEF], ["new", LONG])
             load = self.decorated(query, stale_for=LONG, background=background)
-            seen = []
+            load()
+            self.refresh(load, query)
+            self.assertEqual([load()[0], query.calls], ["new", 2])
 
-            def is_new():
-                seen.append(load()[0])
-                wait_for_refreshes()
-                return seen[-1] == "new"
+    def test_refresh_without_a_ttl_removes_the_stale_result(self):
+        async def query_async():
+            return query()
 
-            until(is_new)
-            self.assertEqual([load()[0], query.calls, seen.count("none")], ["new", 3, not background])
+        query = Query()
+        load_async = self.decorated(query_async, stale_for=LONG, background=False)
+        loads = [self.decorated(query, stale_for=LONG, background=background) for background in (True, False)]
+        for load in (*loads, lambda: asyncio.run(load_async())):
+            query.outcomes.put(["admin", BRIEF]), query.outcomes.put(["revoked", 0]), query.outcomes.put(OSError())
+            load()
+            self.refresh(load, query)
+            self.assertRaises(OSError, load)
+
+    def test_refresh_whose_function_fails_leaves_the_stale_result(self):
+        query = Query(["old", BRIEF], ["error document"], OSError())
+        load = self.decorated(query, stale_for=LONG, background=False)
+        load()
+        with self.assertLogs("onceflight"):
+            self.refresh(load, query)
+            self.assertEqual(load()[0], "old")
 
     def test_ttl_within_renew_before_is_not_refreshed_at_once(self):
         query = Query(["first", LONG], ["renewed", LONG])

@@ -5,11 +5,12 @@ from __future__ import annotations
 import ctypes
 import json
 from datetime import datetime, timedelta, timezone
-from typing import Any, List, NamedTuple, Optional, Union
+from typing import Any, List, NamedTuple, Optional, Tuple, Union
 
-from ._common import checks
+from ._common import checks, streams
 from ._native import ResponseHandle
 from ._table.base import Base
+from .errors import InvalidArgument
 
 
 class Record(NamedTuple):
@@ -60,10 +61,31 @@ class Operators(Base):
         return self._records("list_scope", name, len(name), limit)
 
     def evict_scope(self, scope: Union[str, bytes]) -> int:
-        """Evicts all records of a scope, and returns their count. Records that are created meanwhile may remain."""
+        """Evicts all records of a scope, and returns their count. Records that are created meanwhile may remain.
+
+        The ``scope`` of a function that this table decorates counts too, but only within the table's own scope. With
+        ``at_most_once``, ``stale_for`` or ``renew_before``, such a function's results stay, and this raises
+        InvalidArgument unless the store has records in a scope of that name.
+        """
         name, count = to_scope(scope), ctypes.c_uint64()
         self._call("evict_scope", name, len(name), ctypes.byref(count))
+        functions = [function for function in self._decorated_functions() if function.scope == name]
+        if not functions:
+            return count.value
+        if self._holds:  # Deleting a tenant that has the same name must not repeat a payment.
+            obstacle = "at_most_once, whose work would be repeated: call its forget for each call that may run again"
+        elif any(function.has_stale_results for function in functions):
+            obstacle = "stale_for or renew_before, whose stale results cannot be listed: give dedupe a new version="
+        else:
+            return count.value + self._evict_prefixes(tuple(function.prefix for function in functions))
+        if not count.value:
+            raise InvalidArgument(f"{scope!r} is the scope of a function with {obstacle}")
         return count.value
+
+    def _evict_prefixes(self, prefixes: Tuple[bytes, ...]) -> int:
+        for prefix in prefixes:
+            streams.forget_all(self, prefix)
+        return sum(self.evict(record) for record in self.list_scope(self._scope) if record.key.startswith(prefixes))
 
     def _records(self, call: str, *arguments: Any) -> List[Record]:
         with ResponseHandle() as found:

@@ -284,7 +284,7 @@ impl Case<'_> {
                 let is_late = it.request.lease == SHORT && it.may_work_in_background();
                 it.request.id != source.request.id
                     && it.has_produced_value()
-                    && !it.request.ttl.is_zero()
+                    && (!it.request.ttl.is_zero() || it.request.uses_ttl_hook)
                     && (it.span.end > source.span.start || is_late)
             })
         };

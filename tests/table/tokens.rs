@@ -49,6 +49,27 @@ fn hook_receives_the_key_and_its_ttl_ends() {
 }
 
 #[test]
+fn refresh_with_a_derived_ttl_of_zero_removes_the_stale_value() {
+    const REVOKED: u64 = 0;
+    let ways: [fn(&Table); 4] = [
+        |table| _ = table.run("k", || REVOKED).unwrap(),
+        |table| _ = pollster::block_on(table.run_async("k", async { REVOKED })).unwrap(),
+        |table| _ = table.run_many(["k"], |_| vec![REVOKED]),
+        |table| table.begin("k").lead().complete(REVOKED).unwrap(),
+    ];
+    for (way, refresh) in ways.into_iter().enumerate() {
+        let table = builder().stale_for(LONG).build();
+        table.begin("k").lead().complete_for(1, SHORT).unwrap();
+        pass(SHORT);
+        // An explicit TTL of zero may belong to a failure, so the stale value stays.
+        table.begin("k").lead().complete_for(REVOKED, Duration::ZERO).unwrap();
+        assert!(is_cached(&table, "k"), "way {way}");
+        refresh(&table);
+        assert!(!is_cached(&table, "k"), "way {way}");
+    }
+}
+
+#[test]
 fn explicit_ttl_overrides_the_hook() {
     let table = builder().completed_ttl(LONG).build();
     table.request("request").ttl(LONG).run(|| 0).unwrap();

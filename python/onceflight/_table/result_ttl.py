@@ -2,6 +2,9 @@
 
 The request of such a call has a TTL of 0, and the leader passes the result's TTL when it completes. A completion that
 cannot pass one therefore caches nothing, instead of using the table's TTL.
+
+If the function returns 0 during a refresh, as for a row that was deleted, the old result is outdated and is removed. If
+the function fails, the new result may be an error document, so the old result stays.
 """
 
 from __future__ import annotations
@@ -31,9 +34,9 @@ def check_ttl_function(ttl_of: TtlFunction, at_most_once: bool) -> TtlFunction:
     return ttl_of
 
 
-def result_ttl_ms(ttl_of: TtlFunction, name: bytes, result: object) -> int:
-    """Returns the result's TTL. If the function fails, logs that and returns 0, because the work itself has succeeded
-    and its callers still need the result.
+def result_ttl_ms(ttl_of: TtlFunction, name: bytes, result: object) -> int | None:
+    """Returns the result's TTL. If the function fails, logs that and returns None, because the work itself has
+    succeeded and its callers still need the result.
     """
     try:
         return _to_ttl_ms(ttl_of(result))
@@ -47,7 +50,7 @@ def result_ttl_ms(ttl_of: TtlFunction, name: bytes, result: object) -> int:
             error,
             exc_info=error,
         )
-        return 0
+        return None
 
 
 def _to_ttl_ms(duration: Any) -> int:
