@@ -10,6 +10,7 @@ import json
 import unittest
 import uuid
 
+import old_records
 import test_wsgi
 from stores import PATIENCE, Sqlite, Thread
 from support import onceflight
@@ -208,12 +209,11 @@ class Requests(Case):
         def as_ada(token):
             return {"user": Ada, "headers": [(b"authorization", token)]}
 
-        released, served = self.idempotency(App(), principal=authorization, old_names=True), self.idempotency(App())
-        first = await self.ask(released, **as_ada(b"Bearer 1"))
-        if self.url == "memory:":  # there nothing is found that another version has kept
-            first = await self.ask(served, **as_ada(b"Bearer 1"))
-        again = await self.ask(served, **as_ada(b"Bearer 1"))
-        self.assertEqual((again.body, again.replayed), (first.body, True))
+        served = self.idempotency(App())
+        if self.url != "memory:":  # there nothing is found that another version has kept
+            old_records.complete(old_records.begin(served.table))
+            again = await self.ask(served, path="/orders", key="k", body=b"tea", query_string=b"a=1", **as_ada(b"Bearer ada"))
+            self.assertEqual((again.body, again.replayed), (old_records.BODY, True))
         self.sent_key = uuid.uuid4().hex
         first = await self.ask(served, **as_ada(b"Bearer 1"))
         again = await self.ask(served, **as_ada(b"Bearer 2"))

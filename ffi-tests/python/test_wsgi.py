@@ -18,6 +18,7 @@ from pathlib import Path
 from wsgiref.util import setup_testing_defaults
 from wsgiref.validate import validator
 
+import old_records
 import wsgi_servers
 from stores import PATIENCE, Sqlite, Thread
 from support import in_child, onceflight
@@ -135,12 +136,11 @@ class Requests(Case):
         environ = {
             "HTTP_AUTHORIZATION": "Bearer ada", "HTTP_HOST": "shop.example", "PATH_INFO": "/orders", "QUERY_STRING": "a=1",
         }  # fmt: skip
-        today, old = [
-            self.idempotency(App(), old_names=old)._keyed(environ, "POST", "k", b"tea") for old in (False, True)
-        ]
-        self.assertEqual(today.name, b"f4c062cebd957d46837a48c7aacdfbf1k@shop.example")
-        self.assertEqual(old.name, b"f4c062cebd957d46837a48c7aacdfbf1k")
-        self.assertEqual(bytes(old.record.fingerprint).hex(), "f17f25837543e4207d50755da3d45044")
+        keyed = self.idempotency(App())._keyed(environ, "POST", "k", b"tea")
+        self.assertEqual(keyed.name, b"f4c062cebd957d46837a48c7aacdfbf1k@shop.example")
+        with_host, without_host, _ = (bytes(scope).hex() for scope in keyed.record.legacy_scopes)
+        self.assertEqual((with_host, without_host), ("1861b26773821193207b0337de796a79", "f4c062cebd957d46837a48c7aacdfbf1"))
+        self.assertEqual(bytes(keyed.record.legacy_fingerprints[2]).hex(), "f17f25837543e4207d50755da3d45044")
 
     def test_without_a_key_nothing_is_touched(self):
         """Not even the table is opened: this one couldn't be."""
@@ -553,45 +553,39 @@ class Responses(Case):
 
 
 class Former(Case):
-    """Requests of verified users that the released version has kept under their credentials."""
+    """Requests of verified users that 0.1.0 has stored under their credentials."""
 
-    ADA = {"HTTP_AUTHORIZATION": "Bearer 1", "REMOTE_USER": "ada"}
+    def setUp(self):
+        super().setUp()
+        self.app = App()
+        self.table = self.idempotency(App()).table
 
-    def released(self, app, **options):
-        return self.idempotency(app, principal=authorization, old_names=True, **options)
+    def retry(self, body=b"tea", **options):
+        environ = {"HTTP_AUTHORIZATION": "Bearer ada", "REMOTE_USER": "ada", "HTTP_HOST": "shop.example", "QUERY_STRING": "a=1"}
+        return self.ask(self.idempotency(self.app, **options), path="/orders", key="k", body=body, **environ)
 
     def test_their_responses_are_found(self):
-        first = self.ask(self.released(App()), **self.ADA)
-        app = App()
-        served = self.idempotency(app)
-        again = self.ask(served, **self.ADA)
-        self.assertEqual((again.body, again.replayed), (first.body, True))
-        self.assertEqual(self.ask(served, body=b"another", **self.ADA).problem, "key-reused")
-        self.assertEqual((app.executions, served.table.stats().in_flight), ([], 0))
+        old_records.complete(old_records.begin(self.table))
+        again = self.retry()
+        self.assertEqual((again.body, again.replayed), (old_records.BODY, True))
+        self.assertEqual(self.retry(b"another").problem, "key-reused")
+        self.assertEqual(self.app.executions, [])
 
     def test_one_in_progress_is_waited_for(self):
-        held, app = Held("201 Created"), App()
-        first = Thread(self.ask, self.released(held), **self.ADA)
-        held.begun.result()
-        self.assertEqual(self.ask(self.idempotency(app, wait=0), **self.ADA).problem, "in-progress")
-        held.go()
-        first.result()
-        self.assertTrue(self.ask(self.idempotency(app), **self.ADA).replayed)
-        self.assertEqual(app.executions, [])
+        lead = old_records.begin(self.table)
+        self.assertEqual(self.retry(wait=0).problem, "in-progress")
+        old_records.complete(lead)
+        self.assertTrue(self.retry().replayed)
+        self.assertEqual(self.app.executions, [])
 
     def test_an_attempt_that_was_lost_counts(self):
-        def app(environ, start_response):
-            environ[EXECUTION].set_checkpoint(b"charged")
-            raise LookupError
-
-        with self.assertRaises(LookupError):
-            self.ask(self.released(app), **self.ADA)
-        app = App()
-        served = self.idempotency(app)
-        self.ask(served, **self.ADA)
-        (execution, _), = app.executions
+        lead = old_records.begin(self.table)
+        lead.checkpoint(b"charged")
+        lead.abandon()
+        self.retry()
+        (execution, _), = self.app.executions
         self.assertEqual((execution.attempt, execution.checkpoint), (2, b"charged"))
-        self.assertTrue(self.ask(served, **self.ADA).replayed)
+        self.assertTrue(self.retry().replayed)
 
 
 class Django(unittest.TestCase):
@@ -809,10 +803,10 @@ class Stores(Case):
             "max_completed_bytes": ("1M",), "max_key_len": (-1,), "max_response_len": (-1,),
             "on_cancel": ("fail",), "on_lease_expired": ("held",),
             "wait": ("soon", -1, float("nan")), "retry_after": (-1, "1"), "max_request": (-1, "16M"),
-            "strict_keys": ("No",), "lenient_keys": ("false",), "strip": ("Set-Cookie", ["Set-Cookie:"], 7),
+            "strict_keys": ("No",), "strip": ("Set-Cookie", ["Set-Cookie:"], 7),
             "successes": (201, (201,), (0, 1)), "secret": ("0123456789abcdef", b"short"), "problems": (7,), "docs": (7,),
             "aliases": ("shop.example", ["https://shop.example"], [7]), "login_pages": ("login", ["a/b"], ["my login"]),
-            "replay_all": ("no",), "old_names": ("no",), "at_most_once": ("0",), "principal": (b"me",), "require": (True,), "payload": (None,), "keep": (200,), "disabled": ("0",),
+            "replay_all": ("no",), "at_most_once": ("0",), "principal": (b"me",), "require": (True,), "payload": (None,), "keep": (200,), "disabled": ("0",),
         }  # fmt: skip
         for name, values in wrong.items():
             for value in values:

@@ -53,7 +53,7 @@ def idempotency(middleware, told, app):
     options["disabled"] = told.get("disabled", False)
     if told.get("hold"):
         options["on_lease_expired"] = "hold"
-    options.update({name: True for name in ("at_most_once", "old_names") if told.get(name)})
+    options.update({name: True for name in ("at_most_once",) if told.get(name)})
     if told.get("optional"):
         options["require"] = lambda method, path: Requirement.OPTIONAL
     if told.get("keep"):

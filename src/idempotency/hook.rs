@@ -9,7 +9,7 @@
 //! | before each claim | [`Hook::before_claim`] | choose another record |
 //! | after each claim | [`Hook::after_claim`], [`Hook::on_mismatch`] | replace the result, or repeat the claim for another record |
 //! | before the leader gets its lead | [`LeadHook::before_work`] | write a note |
-//! | in place of the store's call | [`LeadHook::complete`], [`LeadHook::release`] | encode the response, and settle other records |
+//! | before a checkpoint or a response is stored | [`LeadHook::encode_checkpoint`], [`LeadHook::encode_response`] | change its stored form |
 //! | after the store has settled the lead | [`LeadHook::after_settle`] | delete its note |
 //!
 //! Hooks run without any lock, and may block on the store until the given deadline.
@@ -83,26 +83,6 @@ pub(crate) trait LeadHook: Send + Sync {
 
     /// Returns the stored form of a response.
     fn encode_response(&self, response: &Response) -> Response;
-
-    /// Completes the record. This method must be idempotent, because failed calls are repeated.
-    fn complete(
-        &self,
-        writer: &mut dyn RecordWriter,
-        key: &RecordKey,
-        held: Held,
-        response: &Response,
-        ttl: Duration,
-    ) -> Result<Settled, Error>;
-
-    /// Releases the record. This method must be idempotent. A lead that is dropped without a
-    /// response is released without this call.
-    fn release(
-        &self,
-        writer: &mut dyn RecordWriter,
-        key: &RecordKey,
-        held: Held,
-        release: Release,
-    ) -> Result<Settled, Error>;
 
     /// Called after a lead outside of a transaction has ended. A hook that has written no note must
     /// call [`Notes::clear_if_recovered`].

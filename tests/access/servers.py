@@ -12,7 +12,6 @@ PROXY_FLAGS = {
     "proxy": [],
     "proxy-cookie": ["--caller-cookie", "sid"],
     "proxy-account": ["--scope-header", "X-Account"],
-    "proxy-old-names": ["--caller-cookie", "sid", "--old-names"],
 }
 GROUPS = {
     "all middleware": ["wsgi", "wsgi-account", "asgi", "asgi-user", "c", "tower"],

@@ -32,6 +32,7 @@ mod credentials;
 #[allow(dead_code, reason = "these tests need only some of the faults")]
 mod flaky;
 mod handlers;
+mod legacy;
 #[cfg(feature = "sqlite")]
 mod operators;
 #[cfg(feature = "sqlite")]

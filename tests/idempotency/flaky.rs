@@ -469,6 +469,10 @@ impl Store for Flaky {
         self.call(Operation::List, at, |store| store.list(scope, after, max, at))
     }
 
+    fn is_empty(&self, at: Instant) -> Result<bool, Error> {
+        self.store.is_empty(at)
+    }
+
     fn evict(&self, key: &RecordKey, at: Instant) -> Result<bool, Error> {
         let gate = self.state().evictions.get(key.key()).cloned();
         if let Some(gate) = gate {

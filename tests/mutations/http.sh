@@ -4,7 +4,7 @@
 # | mutation | the guarantee that it removes |
 # |-|-|
 # | key-* | an invalid key is rejected |
-# | scope-* | keys are separate per caller, method, path and host, and legacy records are found |
+# | scope-* | keys are separate per caller, method, path and host |
 # | payload-* | a key that is reused with another payload is rejected |
 # | status-* | the response's status decides whether the key is released |
 # | replay-* | a response is replayed unchanged, except for its transient headers |
@@ -27,11 +27,9 @@ mutate scope-principal test_09 name/mod.rs 's/b"scope", principal/b"scope", &pri
 mutate scope-method test_07 name/mod.rs 's/principal, method\.as_bytes\(\)/principal, &method.as_bytes()[..0]/'
 mutate scope-path test_07 name/mod.rs 's/method\.as_bytes\(\), path\]/method.as_bytes(), &path[..0]]/'
 mutate scope-host test_09_another_host name/mod.rs 's/let service = self\.service_of\(host\)/let service = self.service_of(&host[..0])/'
-mutate scope-former test_13_what_an_earlier legacy/names.rs 's/let differs = .*?;/let differs = false;/'
 mutate payload-unchecked test_10 server/mod.rs 's/\.fingerprint\(own\.fingerprint\.as_bytes\(\)\)//'
 mutate payload-query test_13_the_query name/mod.rs 's/\.field\(received\.query\.unwrap_or_default\(\)\)//'
 mutate payload-parts test_13_an_upload_is payload/mod.rs 's/let parts = multipart::parts\(content_type, body\)/let parts = None::<Vec<\&[u8]>>/'
-mutate payload-earlier test_13_what_an_earlier legacy/names.rs 's/fingerprints: fingerprints\.map/fingerprints: fingerprints.take(0).map/'
 mutate payload-fuller test_record_is_found_after name/mod.rs 's/ignored\.has_new_fields\(\)/false/'
 mutate payload-tokens test_tokens_of payload/ignored_fields.rs 's/WORDS\.iter\(\)/WORDS[..0].iter()/'
 mutate payload-hashed test_a_persisted payload/ignored_fields.rs 's/hashed == Some\(depth\)/depth == 0/'

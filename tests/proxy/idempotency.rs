@@ -201,11 +201,27 @@ fn invalid_keyed_request_gets_a_problem_document() {
     assert_eq!(backend.seen(), 0);
 }
 
+/// The proxy stores a record of its own for such a key, which must not make the store look old.
+#[test]
+fn first_key_that_is_not_unique_marks_a_new_store() {
+    use onceflight::store::{self, RecordKey};
+    use std::time::Instant;
+    use test_support::polling::{MAX_WAIT, eventually};
+
+    let scratch = Scratch::new();
+    let backend = counting_backend();
+    let proxy = Proxy::for_backend(&backend, &["--store", &scratch.store()]);
+    assert_eq!(pay(&proxy.url("/"), "1", "tea").body, b"1: attempt 1, tea\n");
+    let store = store::open(&scratch.store()).unwrap();
+    let marker = RecordKey::new("\0onceflight: formats", "no legacy HTTP names").unwrap();
+    eventually("the store is marked", || store.read(&marker, Instant::now() + MAX_WAIT).unwrap());
+}
+
 #[test]
 fn unreachable_backend_releases_the_key() {
     let scratch = Scratch::new();
     let store = scratch.store();
-    let flags = ["--store", &store, "--hold"];
+    let flags = ["--store", &store, "--at-most-once"];
     let backend = DeadBackend::new();
     let dead = Proxy::start(&[&["--backend", &backend.url][..], &flags].concat());
     let rejected = pay(&dead.url("/"), "1", "tea");
@@ -234,7 +250,7 @@ fn request_is_not_repeated_after_the_backend_disconnects() {
             }
         }
     });
-    let proxy = Proxy::start(&["--backend", &url, "--hold"]);
+    let proxy = Proxy::start(&["--backend", &url, "--at-most-once"]);
     assert_eq!(pay(&proxy.url("/"), "1", "").status, 200);
     let (first, second) = (pay(&proxy.url("/"), "2", ""), pay(&proxy.url("/"), "2", ""));
     assert_eq!((first.status, first.role()), (502, "led"));

@@ -151,7 +151,10 @@ fn a_wrong_command_line_is_explained() {
         (&["proxy", "--backend-host", "http://x"], "'--backend-host <HOST>': expected a host"),
         (&["proxy", "--store", "sqlite:/tmp/shop.db\r"], "Windows line ends"),
         (&["proxy", "--tls-cert", "cert.pem"], "--tls-cert and --tls-key must be used together"),
-        (&["proxy", "--hold", "--take-over"], "--at-most-once cannot be used with --take-over"),
+        (
+            &["proxy", "--at-most-once", "--take-over"],
+            "--at-most-once cannot be used with --take-over",
+        ),
         (&["proxy", "--log", "xml"], "possible values: text, json"),
         (&["proxy", "--backend", "127.0.0.1:80"], "--backend: "),
         (&["proxy", "--window-ms", "soon"], "'soon' for '--window-ms <MS>': expected a time"),

@@ -34,6 +34,8 @@ mod deadlines;
 mod delayed_requests;
 #[cfg(feature = "stores")]
 mod distant_servers;
+#[cfg(feature = "stores")]
+mod emptiness;
 #[path = "../idempotency/flaky.rs"]
 #[allow(dead_code, reason = "shared")]
 mod flaky;

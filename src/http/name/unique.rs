@@ -2,8 +2,7 @@
 //! controls access to the response.
 //!
 //! A UUID of version 4 or 7 is unique. If the option `unique_keys` is set, every key is unique. The
-//! record of a unique key is named as if its caller were anonymous. In that way, all releases use
-//! the same name for an anonymous caller's request.
+//! record of a unique key is named as if its caller were anonymous.
 //!
 //! | a caller has | its response may be read by |
 //! |-|-|
@@ -19,7 +18,7 @@
 //!
 //! Without a principal, the response also has a credentials mark, which takes precedence: see
 //! `../credentials.rs`. In the proxy, both marks must match. The reader mark can't take the place
-//! of the credentials mark, because other releases must compute the same fingerprint.
+//! of the credentials mark, because it is part of the stored fingerprint.
 
 use super::OwnName;
 use crate::fingerprint::Fingerprint;
@@ -44,7 +43,6 @@ impl Rules {
     pub(super) fn operation(
         &self,
         key: &str,
-        host: &[u8],
         received: &ReceivedRequest<'_>,
         own: &OwnName,
     ) -> OperationName {
@@ -53,7 +51,7 @@ impl Rules {
         } else {
             self.scope(&self.anonymous_principal, received.method, &received.decoded_path())
         };
-        let mut name = self.record_key(key, host, "");
+        let mut name = self.record_key(key, received.host, "");
         if is_random_uuid(key.as_bytes()) {
             name[..key.len()].make_ascii_lowercase();
         }

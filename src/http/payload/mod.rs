@@ -9,14 +9,14 @@ mod fields;
 mod form;
 mod ignored_fields;
 mod json;
-pub(super) mod multipart;
+pub(crate) mod multipart;
 #[cfg(test)]
 mod tests;
 mod unpack;
 
 use std::borrow::Cow;
 
-pub(super) use ignored_fields::IgnoredFields;
+pub(crate) use ignored_fields::IgnoredFields;
 pub(super) use unpack::unpack;
 
 use super::headers::essence;

@@ -20,7 +20,7 @@ impl Idempotency {
     }
 
     /// Returns the possible names of the record for a client's key. The current name comes first,
-    /// followed by those of earlier releases.
+    /// followed by those that it may have in an old store.
     ///
     /// ```
     /// # use onceflight::{IdempotencyTable, http::Idempotency, store::MemoryStore};
@@ -34,11 +34,11 @@ impl Idempotency {
     pub fn records_of<B>(&self, key: &str, request: &Request<B>) -> Vec<RecordKey> {
         self.rules.receive(request, request.uri().path(), None, |received| {
             let names = self.rules.names(key, received);
-            let fallbacks = self.rules.fallbacks(key, request.headers(), received, &names.own);
+            let legacy = self.rules.legacy_names(key, request.headers(), received, &names);
             let operation = names.operation.map(|it| (it.scope, it.key));
             let current = operation.into_iter().chain([(names.own.scope, names.own.key)]);
             let current = current.filter_map(|(scope, key)| RecordKey::new(scope, key).ok());
-            let mut all: Vec<_> = current.chain(fallbacks.legacy_names).collect();
+            let mut all: Vec<_> = current.chain(legacy.others).collect();
             all.dedup();
             all
         })
@@ -73,7 +73,7 @@ impl IdempotencyTable {
 }
 
 /// Returns the records whose keys consist of the key in `name` and a host or caller suffix. Copies
-/// for earlier releases (`../legacy/copy.rs`) are excluded.
+/// (`legacy/http/copy.rs`) are excluded.
 fn find_with_suffix(
     store: &dyn Store,
     name: &RecordKey,

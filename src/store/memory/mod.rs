@@ -280,6 +280,10 @@ impl Store for MemoryStore {
         self.with(|state| state.rows.values().filter_map(MemoryRow::undecided).take(max).collect())
     }
 
+    fn is_empty(&self, _: Instant) -> Result<bool, Error> {
+        self.with(|state| state.rows.is_empty())
+    }
+
     fn evict(&self, key: &RecordKey, _: Instant) -> Result<bool, Error> {
         self.with(|state| {
             let Some(row) = state.remove(RowId::of(key)) else { return false };

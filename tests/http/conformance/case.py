@@ -32,7 +32,7 @@ TOGETHER = [
     {"wait_ms": 20, "retry_after_ms": 7000},
     {"optional": True, "store_timeout_ms": STORE_TIMEOUT, "payload_field": "cents"},
     {"hold": True, "store_timeout_ms": STORE_TIMEOUT},
-    {"old_names": True, "max_in_flight": 1},
+    {"max_in_flight": 1},
 ]
 
 __all__ = ["Answer", "Case", "PATIENCE", "World", "needs"]

@@ -305,18 +305,6 @@ class Keys(Case):
         self.problem(upload(b"a7", kind="text/plain"), 422, "key-reused")
         self.executed(1)
 
-    @needs("old_names", "lasting")
-    def test_13_what_an_earlier_release_has_kept_is_found(self):
-        body = b"--b\r\n\r\ntea\r\n--b--\r\n"
-        earlier, typed = self.server(old_names=True), [("Content-Type", "multipart/form-data; boundary=b")]
-        # Its first builds have kept an upload by its bytes, and so it is kept without its type.
-        for path, headers in [(self.path, typed), (f"{self.path}/first", [])]:
-            first = self.post(path, body=body, headers=list(headers), at=earlier)
-            for server in [earlier, self.server()]:
-                self.replays(self.post(path, body=body, headers=list(typed), at=server), first)
-            self.problem(self.post(path, body=body + b"tea", headers=list(typed)), 422, "key-reused")
-            self.executed(1, path)
-
     def test_14_where_one_part_ends_another_begins(self):
         first = self.post(f"{self.path}?a", body=b"b")
         self.problem(self.post(f"{self.path}?ab", body=b""), 422, "key-reused")

@@ -10,8 +10,9 @@
 use std::str;
 use std::sync::Arc;
 
-use http::{HeaderMap, Request, Uri};
+use http::{HeaderMap, Request};
 use onceflight::http::Idempotency;
+use onceflight::layers::internal::legacy_principal;
 use onceflight::store::{RecordKey, Store};
 use onceflight::{Error, IdempotencyTable};
 
@@ -39,12 +40,13 @@ impl RequestSelector {
         caller: &[u8],
         (aliases, unique_keys, secret): (&[String], bool, [u8; 16]),
     ) -> Result<Self, Error> {
-        let legacy = legacy_principal(request.uri(), caller);
+        let host = request.uri().authority().map(|host| host.as_str().as_bytes());
+        let legacy = legacy_principal(host, request.uri().scheme_str() == Some("https"), caller);
         let rules = |principal: Vec<u8>, legacy: Vec<u8>, anonymous_principal: Vec<u8>| {
             let rules = Idempotency::builder().secret(secret).aliases(aliases);
             let rules = rules.nobody(anonymous_principal).unique_keys(unique_keys);
             let rules = rules.principal(move |_: &HeaderMap| principal.clone());
-            let rules = rules.former_principal(move |_| legacy.clone());
+            let rules = rules.legacy_principal(move |_| legacy.clone());
             Ok::<_, Error>(rules.over(IdempotencyTable::over(Arc::clone(store))?))
         };
         let proxy = rules(principal::encode(caller), legacy, principal::encode(b""))?;
@@ -54,17 +56,6 @@ impl RequestSelector {
     /// Returns the suffix that the host adds to a key.
     fn host_suffix(&self) -> Vec<u8> {
         self.rules[0].records_of("", &self.request)[0].key().into()
-    }
-}
-
-/// Returns the principal in the legacy format. If the URL has no host, the result is the caller
-/// alone. A proxy that did not scope keys by host wrote its principals in that form.
-fn legacy_principal(target: &Uri, caller: &[u8]) -> Vec<u8> {
-    let default_port =
-        if target.scheme_str() == Some("https") { principal::HTTPS } else { principal::HTTP };
-    match target.authority() {
-        Some(host) => principal::encode_legacy(host.as_str().as_bytes(), default_port, caller),
-        None => caller.into(),
     }
 }
 

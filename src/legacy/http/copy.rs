@@ -1,0 +1,46 @@
+//! Recognises the *copy* that 5f91736 to 4992602 stored under a caller's own name, beside the shared
+//! record of a unique key. A copy is ignored, so that operators can free a key by evicting only the
+//! shared record. After a crash, a copy stays in progress for [`LEASE`].
+
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::http::headers::{HeaderField, REPLAYED};
+use crate::http::record::{self, Stored};
+use crate::idempotency::internal::{RecordWriter, internal_claim};
+use crate::store::{Claimed, Held, Record, RecordState, Release, Token};
+
+const LEASE: Duration = Duration::from_secs(28 * 24 * 3600);
+
+/// The first header of a copy's response.
+const MARKER: HeaderField<'static> = (REPLAYED.as_bytes(), b"copy");
+
+/// Returns whether a record is a copy.
+///
+/// A copy in progress can be recognised only by its token, which is the record's ID. The store
+/// doesn't reveal tokens, so this function probes the record with a claim. A claim with the same
+/// token is granted the existing lead.
+pub(crate) fn is_copy(writer: &mut dyn RecordWriter, record: &Record) -> Result<bool, Error> {
+    if record.state != RecordState::InProgress {
+        let Some(response) = &record.response else { return Ok(false) };
+        let stored = record::read(response.status(), response.data());
+        return Ok(stored.is_ok_and(|stored| stored.is_copy()));
+    }
+    let token = Token(record.key.id().0);
+    let claim = internal_claim(token, record.fingerprint.as_deref(), Some(LEASE));
+    let Claimed::Lead(grant) = writer.claim(&record.key, &claim)? else { return Ok(false) };
+    let is_new = grant.epoch != record.epoch;
+    if is_new {
+        // The record was released after it was read, so the probe became a real claim.
+        let cancel = Release::Cancel { successor: false, keep: record.expires_in.unwrap_or(LEASE) };
+        let _ = writer.release(&record.key, Held { token, epoch: grant.epoch }, cancel)?;
+    }
+    Ok(!is_new)
+}
+
+impl Stored<'_> {
+    /// Returns whether this response is that of a copy.
+    pub fn is_copy(&self) -> bool {
+        self.fields.first() == Some(&MARKER)
+    }
+}
