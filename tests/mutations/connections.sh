@@ -18,9 +18,9 @@ mutate command-holds-no-connection command_keeps_a_connection src/bin/onceflight
 
 # The pool.
 mutate timer-closes-the-held-connection batch_keeps_a_connection src/store/pool/slots.rs \
-    's/if (state\.retention\.try_remove\(&idle\.connection\))/if $1 || true/'
+    's/if (state\.retention\.try_remove\(\))/if $1 || true/'
 mutate renewal-closes-the-held-connection leader_completes_although_the_server_refuses_connections src/store/pool/pooled.rs \
-    's/&& (self\.pool\.state\.lock\(\)\.retention\.try_remove\(connection\))/&& ($1 || true)/'
+    's/&& (self\.pool\.state\.lock\(\)\.retention\.try_remove\(\))/&& ($1 || true)/'
 
 # The stores.
 for store in postgres mysql redis; do
@@ -31,9 +31,9 @@ mutate hold-covers-one-server leader_keeps_a_connection_to_each_memcached src/st
     's/let holds = .*;//; s/\.with_holds\(&holds\)//'
 mutate hold-not-forwarded store_that_opens_late_keeps_a_connection src/store/lazy.rs \
     's/self\.opened\.get\(\)\?\.hold_connection\(key\)/None/'
-mutate replicas-not-counted leader_closes_the_last_connection_of_a_redis_with_a_replica src/store/redis/connection.rs \
+mutate replicas-not-counted replicas_count_as_connections_of_a_redis src/store/redis/connection.rs \
     's/count\("connected_slaves"\)\.unwrap_or\(0\)/0/'
-mutate cluster-links-not-counted leader_closes_the_last_connection_of_a_redis_cluster src/store/redis/connection.rs \
+mutate cluster-links-not-counted cluster_links_count_as_connections_of_a_redis src/store/redis/connection.rs \
     's/count\("cluster_connections"\)\.unwrap_or\(0\)/0/'
 
 # Full servers with TLS.

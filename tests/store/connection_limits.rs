@@ -76,10 +76,11 @@ fn postgres_role_with_few_connections_serves_all() {
     assert_all_served(&limited_postgres_role(5));
 }
 
+/// A leader keeps one connection, so all other processes take turns with the second.
 #[cfg(feature = "postgres")]
 #[test]
-fn postgres_role_with_one_connection_serves_all() {
-    assert_all_served(&limited_postgres_role(1));
+fn postgres_role_with_two_connections_serves_all() {
+    assert_all_served(&limited_postgres_role(2));
 }
 
 /// Creates a role that may have `max` connections, and returns its URL.
@@ -97,7 +98,7 @@ pub fn limited_postgres_role(max: u32) -> String {
 #[cfg(feature = "mysql")]
 #[test]
 fn mysql_user_with_few_connections_serves_all() {
-    for max in [1, 5] {
+    for max in [2, 5] {
         assert_all_served(&limited_mysql_user(max));
     }
 }
@@ -130,7 +131,7 @@ fn mysql_server_with_few_connections_serves_all() {
 #[cfg(feature = "redis")]
 #[test]
 fn redis_with_few_connections_serves_all() {
-    for max in ["1", "5"] {
+    for max in ["2", "5"] {
         assert_all_served(&crate::redis_servers::Server::start(&["--maxclients", max]).url());
     }
 }

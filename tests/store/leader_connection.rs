@@ -67,18 +67,31 @@ fn leader_completes_although_the_server_refuses_connections() {
 }
 
 #[test]
-fn leader_closes_the_last_connection_of_a_redis_with_a_replica() {
-    let primary = redis_servers::Server::start(&["--repl-diskless-sync-delay", "0"]);
-    let port = primary.port.to_string();
-    let _replica = redis_servers::Server::start(&["--replicaof", "127.0.0.1", &port]);
-    assert_leader_closes_the_last_connection(&primary.url(), &[primary], "connected_slaves", 1);
+fn leader_keeps_the_last_connection_of_a_server() {
+    let server = limited_redis();
+    let mut operator = server.operator();
+    set_max_clients(&mut operator, 2);
+    let table = builder().open(&server.url()).unwrap();
+    wait_for_count(&mut operator, "connected_clients", 1);
+    let Ok(Begin::Lead(lead)) = table.begin("job") else { panic!("the key is new") };
+    outlast_time_slice(&limited_redis().url());
+    set_max_clients(&mut operator, 1);
+    lead.complete(done()).expect("the leader should still have its connection");
 }
 
 #[test]
-fn leader_closes_the_last_connection_of_a_redis_cluster() {
+fn replicas_count_as_connections_of_a_redis() {
+    let primary = redis_servers::Server::start(&["--repl-diskless-sync-delay", "0"]);
+    let port = primary.port.to_string();
+    let _replica = redis_servers::Server::start(&["--replicaof", "127.0.0.1", &port]);
+    assert_links_count(&primary.url(), &[primary], "connected_slaves", 1);
+}
+
+#[test]
+fn cluster_links_count_as_connections_of_a_redis() {
     let (nodes, url) = redis_servers::cluster(3, 0);
     // A node has two links to each other node.
-    assert_leader_closes_the_last_connection(&url, &nodes, "cluster_connections", 4);
+    assert_links_count(&url, &nodes, "cluster_connections", 4);
 }
 
 /// Followers can poll instead, so the remaining connections are left to other processes.
@@ -166,27 +179,26 @@ fn assert_leader_keeps_a_connection(url: &str) {
     link.wait_until_closed();
 }
 
-/// Leaves room for one connection on each server, whose INFO reports its `links` to other servers
-/// in `field`.
-fn assert_leader_closes_the_last_connection(
-    url: &str,
-    servers: &[redis_servers::Server],
-    field: &str,
-    links: u32,
-) {
+/// Asserts that each server is nearly full only because of its `links` to other servers, which its
+/// INFO reports in `field`.
+fn assert_links_count(url: &str, servers: &[redis_servers::Server], field: &str, links: u32) {
     let mut operators: Vec<_> = servers.iter().map(redis_servers::Server::operator).collect();
     for operator in &mut operators {
         wait_for_count(operator, field, links);
         wait_for_count(operator, "connected_clients", 1);
         // The operator has a connection too.
-        redis::cmd("CONFIG").arg("SET").arg("maxclients").arg(links + 2).exec(operator).unwrap();
+        set_max_clients(operator, LIMIT + links + 1);
     }
-    let table = builder().open(url).unwrap();
-    let Ok(Begin::Lead(lead)) = table.begin("job") else { panic!("the key is new") };
+    let store = store::open(url).unwrap();
     for operator in &mut operators {
         wait_for_count(operator, "connected_clients", 1);
     }
-    lead.complete(done()).unwrap();
+    let error = store.listen(soon()).map(drop).expect_err("the server is nearly full");
+    assert!(error.to_string().contains("no connection to spare"), "{error}");
+}
+
+fn set_max_clients(operator: &mut redis::Connection, max: u32) {
+    redis::cmd("CONFIG").arg("SET").arg("maxclients").arg(max).exec(operator).unwrap();
 }
 
 fn wait_for_count(operator: &mut redis::Connection, field: &str, count: u32) {

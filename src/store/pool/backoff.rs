@@ -45,9 +45,9 @@ impl Backoff {
         }
     }
 
-    /// Ends the series of refusals, and returns whether there was one.
-    pub(super) fn reset(&mut self) -> bool {
-        self.refusals.take().is_some()
+    /// Ends the series of refusals.
+    pub(super) fn reset(&mut self) {
+        self.refusals = None;
     }
 
     /// Returns the delay before jitter.

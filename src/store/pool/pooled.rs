@@ -46,8 +46,8 @@ impl<'a, C: Poolable> Pooled<'a, C> {
     }
 
     pub(super) fn close(&mut self) {
-        if let Some(connection) = self.connection.take() {
-            self.pool.state.lock().retention.remove(&connection);
+        if self.connection.take().is_some() {
+            self.pool.state.lock().retention.remove(1);
         }
     }
 
@@ -118,9 +118,9 @@ impl<C: Poolable> Drop for Pooled<'_, C> {
         {
             self.close();
         }
-        if let Some(connection) = &self.connection
+        if self.connection.is_some()
             && clock::passed(self.slice_ends)
-            && self.pool.state.lock().retention.try_remove(connection)
+            && self.pool.state.lock().retention.try_remove()
         {
             // Suspending the slot gives other processes a chance to connect.
             drop(self.connection.take());

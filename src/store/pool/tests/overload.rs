@@ -1,6 +1,7 @@
 //! Calls that reach their deadline in the queue.
 
 use super::*;
+use crate::platform::clock::from_now;
 use crate::store::api::call_context::GRACE_PERIOD;
 use crate::store::pool::waiters::Waiters;
 
