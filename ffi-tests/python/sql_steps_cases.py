@@ -1,12 +1,12 @@
 """Tests the durability and the upkeep of records on an application's own connection."""
 
-import logging
 import os
 import unittest
 import uuid
 
 from sqlalchemy import create_engine, make_url, text
 
+from onceflight import InvalidArgument
 from onceflight._once.records import Name, Records
 
 
@@ -62,16 +62,15 @@ class Mysql(Case):
 
 
 class Postgres(Case):
-    def test_a_table_that_hides_another_is_reported(self):
+    def test_a_table_that_would_hide_another_is_rejected(self):
         records = self.connect_to_server("ONCEFLIGHT_TEST_POSTGRES", "postgresql+psycopg")
         old, new = (f"shop_{uuid.uuid4().hex}" for _ in range(2))
         # The transaction never commits, so the schemas need no cleanup.
         self.execute(f"CREATE SCHEMA {old}; CREATE SCHEMA {new}; SET search_path TO {old}")
         records.create_tables()
         self.execute(f"SET search_path TO {new}, {old}")
-        with self.assertLogs("onceflight", logging.WARNING) as logs:
+        with self.assertRaisesRegex(InvalidArgument, f"{new} would hide the keys in schema {old}"):
             records.create_tables()
-        self.assertIn(f"schema {new} hides the one in schema {old}", "".join(logs.output))
 
     def test_a_migration_drops_nothing_in_a_later_schema(self):
         records = self.connect_to_server("ONCEFLIGHT_TEST_POSTGRES", "postgresql+psycopg")
@@ -81,8 +80,9 @@ class Postgres(Case):
         records.create_tables()
         objects = f"SELECT objid FROM pg_depend WHERE refobjid = to_regnamespace('{production}') ORDER BY objid"
         before = self.execute(objects)
-        self.execute(f"SET search_path TO {staging}, {production}")
+        self.execute(f"SET search_path TO {staging}")
         records.create_tables()
+        self.execute(f"SET search_path TO {staging}, {production}")
         # A repeated migration has to replace the objects of its own schema.
         self.execute("DROP SEQUENCE onceflight_epochs")
         records.create_tables()

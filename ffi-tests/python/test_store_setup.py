@@ -1,17 +1,16 @@
-"""Tests the URLs of other clients, and which warnings the constructor prints."""
+"""Tests the URLs of other clients, and what the constructor reports."""
 
 import importlib.util
 import os
 import socket
 import subprocess
 import sys
+import tempfile
 import unittest
 import uuid
 
 from stores import PATIENCE
 from support import onceflight
-
-HIDES = "hides the one in schema"
 
 
 def stderr_of_constructor(url):
@@ -48,6 +47,12 @@ class Urls(unittest.TestCase):
             url = os.environ[f"ONCEFLIGHT_TEST_{scheme.upper()}"]
             self.assertEqual(onceflight.sql(url.replace(scheme, driver, 1), "purge"), onceflight.sql(url, "purge"))
 
+    def test_constructor_prints_the_warnings_of_its_store(self):
+        with tempfile.NamedTemporaryFile() as passwords:
+            os.chmod(passwords.name, 0o644)
+            url = f"{os.environ['ONCEFLIGHT_TEST_POSTGRES']}?passfile={passwords.name}"
+            self.assertIn("other users may read it", stderr_of_constructor(url))
+
     def test_errors_omit_the_password(self):
         for scheme in "postgresql+psycopg", "valkey", "valkeys":
             for rest in "ada:sesame@127.0.0.1:port/0", "ada:sesame@127.0.0.1/0?mistyped=1":
@@ -69,15 +74,34 @@ class HiddenTable(unittest.TestCase):
         self.addCleanup(connection.execute, f"DROP SCHEMA {name} CASCADE")
         return name
 
-    def stderr_of_constructor(self, *search_path):
+    def table(self, *search_path):
         url = f"{os.environ['ONCEFLIGHT_TEST_POSTGRES']}?options=-csearch_path%3D{','.join(search_path)}"
-        return stderr_of_constructor(url)
+        table = onceflight.Table(url, completed_ttl=3600, store_timeout=PATIENCE)
+        self.addCleanup(table.close)
+        return table
 
-    def test_constructor_warns_when_it_creates_a_table_in_front_of_another(self):
+    def test_constructor_rejects_a_new_table_in_front_of_another(self):
         old, new = self.new_schema(), self.new_schema()
-        self.assertEqual(self.stderr_of_constructor(old, new), "")
-        self.assertRegex(self.stderr_of_constructor(new, old), f"schema {new} {HIDES} {old}")
-        self.assertEqual(self.stderr_of_constructor(new, old), "")
+        self.table(old).run("order", lambda: "old")
+        with self.assertRaisesRegex(onceflight.InvalidArgument, f"{new} would hide the keys in schema {old}"):
+            self.table(new, old)
+        # The error names these two remedies.
+        self.assertEqual(self.table(old, new).run("order", self.fail), "old")
+        self.table(new).run("order", lambda: "new")
+        self.assertEqual(self.table(new, old).run("order", self.fail), "new")
+
+    def test_table_that_the_role_cannot_write_hides_none_of_its_keys(self):
+        import psycopg
+
+        others, own = self.new_schema(), self.new_schema()
+        self.table(others)
+        server = os.environ["ONCEFLIGHT_TEST_POSTGRES"]
+        with psycopg.connect(server, autocommit=True) as admin:
+            admin.execute(f"CREATE ROLE {own} LOGIN; ALTER SCHEMA {own} OWNER TO {own}")
+            admin.execute(f"GRANT USAGE ON SCHEMA {others} TO {own}")
+        url = f"{server}?user={own}&options=-csearch_path%3D{own},{others}"
+        with onceflight.Table(url, completed_ttl=3600, store_timeout=PATIENCE) as table:
+            self.assertEqual(table.run("order", lambda: "own"), "own")
 
 
 if __name__ == "__main__":

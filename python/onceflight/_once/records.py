@@ -12,7 +12,6 @@ from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple, Union
 from .._common import clock
 from .._http.rules import KEEP, MAY_HAVE_HAPPENED, NOTHING_HAPPENED, Verdict
 from .._native import PENDING, check, quick
-from .._table.setup_warnings import logging_setup_warnings
 from ..errors import InvalidArgument, Mismatch, StoreFailed, Timeout, Unknown
 
 Values = Dict[str, Any]
@@ -116,8 +115,7 @@ class Records:
 
     def create_tables(self) -> None:
         """Creates the missing parts of the schema."""
-        with logging_setup_warnings():
-            self._call("tables")
+        self._call("tables")
 
     def claim(
         self, name: Name, token: bytes, lease: float, note: str, alias: Optional[Alias], is_repeatable: bool

@@ -5,6 +5,7 @@
 //! | Current version | Used as is, without DDL privileges |
 //! | None, older or incomplete | The first process creates the missing objects in one transaction |
 //! | Records table dropped after use | Error, because its keys are lost |
+//! | None, but a later schema of the `search_path` has one | Error, because its keys would be hidden |
 //! | Newer version | Error, because this program is too old |
 //!
 //! `onceflight_schema` has one row, which holds the version. Like the other tables,
@@ -146,13 +147,12 @@ impl Schema {
         if self.is_complete(connection, deadline)? {
             return connection.run("COMMIT", deadline);
         }
-        let hidden = connection.query(hidden_table::QUERY, deadline)?.pop();
-        connection.run(&self.fill(&script()), deadline)?;
-        connection.run("COMMIT", deadline)?;
-        if let Some(schemas) = hidden {
-            hidden_table::warn(schemas.get(0), schemas.get(1));
+        if let Some(schemas) = connection.query(hidden_table::QUERY, deadline)?.pop() {
+            let error = hidden_table::error(schemas.get(0), schemas.get(1));
+            return Err(ConnectionFailure::Rejected(error));
         }
-        Ok(())
+        connection.run(&self.fill(&script()), deadline)?;
+        connection.run("COMMIT", deadline)
     }
 }
 

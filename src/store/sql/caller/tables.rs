@@ -38,7 +38,7 @@ pub(super) async fn create(db: &Caller) -> Result<(), Error> {
     }
     #[cfg(feature = "postgres")]
     if db.is(Postgres) {
-        warn_if_hiding(db).await?;
+        reject_hiding(db).await?;
     }
     for statement in query::statements(&(db.dialect.script)()) {
         // The old procedure is dropped only after the tables are created. A user without DDL
@@ -55,13 +55,13 @@ pub(super) async fn create(db: &Caller) -> Result<(), Error> {
 }
 
 #[cfg(feature = "postgres")]
-async fn warn_if_hiding(db: &Caller) -> Result<(), Error> {
+async fn reject_hiding(db: &Caller) -> Result<(), Error> {
     use crate::store::sql::hidden_table;
 
     if let Some(row) = db.query(hidden_table::QUERY, b"", &[]).await?.rows.pop() {
         let cells = Cells { row: &row, id: RecordId([0; 16]) };
         let schema = |column| cells.bytes(column).map(String::from_utf8_lossy);
-        hidden_table::warn(&schema(0)?, &schema(1)?);
+        return Err(hidden_table::error(&schema(0)?, &schema(1)?));
     }
     Ok(())
 }
