@@ -45,7 +45,8 @@ const STORES: &[(&[&str], &str, Option<Open>)] = &[
 ///
 /// # Errors
 /// - [`Unsupported`](ErrorKind::Unsupported) if the store's feature is disabled.
-/// - [`Invalid`](ErrorKind::Invalid) if the URL is invalid.
+/// - [`Invalid`](ErrorKind::Invalid) if the URL is invalid, the server's certificate is rejected,
+///   or a new Postgres table would hide an existing one.
 /// - [`Store`](ErrorKind::Store) if the store is unreachable or its schema is unusable.
 ///
 /// ```no_run

@@ -199,3 +199,22 @@ fn fallback_to_plain_text_warns_with_the_tls_error() {
     assert_eq!(preferred.err.matches("warning:").count(), 1, "{}", preferred.err);
     assert!(plain_logins.try_recv().is_ok());
 }
+
+#[test]
+fn server_without_the_required_tls_is_no_outage() {
+    let mut site = Site::over_server("POSTGRES");
+    let url = site.store.take().unwrap();
+    let server = url.split('?').next().unwrap();
+    site.store = Some(format!("{server}?sslmode=verify-full"));
+    site.run("--anyway", "echo $run").assert_exit(125, "").assert_stderr("has no TLS");
+}
+
+#[test]
+fn schema_that_would_hide_the_records_is_no_outage() {
+    let servers = Servers::start("postgres", &[]);
+    let site = Site::over(&servers.url);
+    site.run("--ttl 1h", "echo $run").assert_exit(0, "1\n");
+    let mut admin = postgres::Client::connect(&servers.url, postgres::NoTls).unwrap();
+    admin.batch_execute("CREATE SCHEMA AUTHORIZATION CURRENT_USER").unwrap();
+    site.run("--ttl 1h --anyway", "echo $run").assert_exit(125, "").assert_stderr("would hide");
+}

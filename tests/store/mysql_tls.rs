@@ -9,9 +9,9 @@ use test_support::authority::Authority;
 use test_support::servers::Servers;
 
 #[track_caller]
-fn assert_rejected(url: &str, why: &str) {
+fn assert_untrusted(url: &str, why: &str) {
     let error = MysqlStore::open(url).expect_err(why);
-    assert_eq!(error.kind(), ErrorKind::Store, "{error}");
+    assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
     assert!(error.to_string().contains(why), "{error}");
 }
 
@@ -29,12 +29,16 @@ fn certificate_is_verified_according_to_mode() {
 
     MysqlStore::open(&url).expect("TLS, since the server has it");
     MysqlStore::open(&format!("{url}?sslmode=require")).expect("TLS");
-    assert_rejected(&format!("{url}?sslmode=disable"), "check user and password");
+    let error = MysqlStore::open(&format!("{url}?sslmode=disable")).expect_err("no TLS");
+    assert!(error.to_string().contains("check user and password"), "{error}");
+    for flag in ["ssl=true", "useSSL=false", "sslaccept=accept_invalid_certs"] {
+        assert_untrusted(&format!("{url}?sslmode=verify-full&{flag}"), "sslrootcert");
+    }
     MysqlStore::open(&format!("{url}?sslmode=verify-full&sslrootcert={}", trusting(&ours)))
         .expect("a good certificate");
     MysqlStore::open(&format!("{url}?ssl-ca={}", trusting(&ours))).expect("a good certificate");
-    assert_rejected(&format!("{url}?ssl-ca={}", trusting(&theirs)), "sslrootcert");
-    assert_rejected(
+    assert_untrusted(&format!("{url}?ssl-ca={}", trusting(&theirs)), "sslrootcert");
+    assert_untrusted(
         &format!(
             "{}?sslmode=verify-full&sslrootcert={}",
             url.replace("127.0.0.1", "localhost"),
@@ -49,6 +53,6 @@ fn server_without_tls_is_rejected_only_if_required() {
     // Since version 11.4, MariaDB generates a certificate if it is given none.
     let server = Servers::start("mysql", &[("MARIADB_OPTIONS", "--skip-ssl".as_ref())]);
     let url = &server.url;
-    assert_rejected(&format!("{url}?sslmode=require"), "has no TLS");
+    assert_untrusted(&format!("{url}?sslmode=require"), "has no TLS");
     MysqlStore::open(&format!("{url}?sslmode=prefer")).expect("a store");
 }

@@ -60,10 +60,20 @@ impl Server {
 
     #[track_caller]
     fn assert_rejected(&self, mode: &str, why: &str) {
+        self.assert_fails(mode, why, ErrorKind::Store);
+    }
+
+    #[track_caller]
+    fn assert_untrusted(&self, mode: &str, why: &str) {
+        self.assert_fails(mode, why, ErrorKind::Invalid);
+    }
+
+    #[track_caller]
+    fn assert_fails(&self, mode: &str, why: &str, kind: ErrorKind) {
         let error = eventually_slow(mode, || {
             self.open(mode).err().filter(|error| error.to_string().contains(why))
         });
-        assert_eq!(error.kind(), ErrorKind::Store, "{error}");
+        assert_eq!(error.kind(), kind, "{error}");
     }
 }
 
@@ -77,8 +87,28 @@ fn tls_options_match_libpq() {
     let (server, ours) = (Server::start(), Authority::new());
     password_file_supplies_missing_password(&server);
     each_mode_verifies_as_in_libpq(&server, &ours);
+    self_signed_certificate_has_two_remedies(&server, &ours);
+    changed_certificate_is_a_store_failure(&server, &ours);
     scram_is_bound_to_the_server_certificate(&server, &ours);
     server_can_require_client_certificate(&server, &ours);
+}
+
+fn self_signed_certificate_has_two_remedies(server: &Server, ours: &Authority) {
+    server.present(&(ours.certificate(), ours.certificate().with_extension("key")), ours);
+    server.assert_untrusted("verify-full", "is self-signed; set sslrootcert");
+    server.assert_accepted(&trusting("", ours));
+    server.assert_accepted("require");
+}
+
+/// After any other kind of error, a table would stop retrying the writes of its leaders.
+fn changed_certificate_is_a_store_failure(server: &Server, ours: &Authority) {
+    server.present(&ours.issue("IP:127.0.0.1"), ours);
+    let store = eventually_slow("a store", || server.open(&trusting("verify-full", ours)).ok());
+    server.present(&Authority::new().issue("IP:127.0.0.1"), ours);
+    let error = eventually_slow("the new certificate", || {
+        onceflight::store::Store::listen(&store, soon()).err()
+    });
+    assert_eq!(error.kind(), ErrorKind::Store, "{error}");
 }
 
 /// The role `ada` must log in with SCRAM since the first step.
@@ -91,25 +121,31 @@ fn scram_is_bound_to_the_server_certificate(server: &Server, ours: &Authority) {
 
 fn each_mode_verifies_as_in_libpq(server: &Server, ours: &Authority) {
     let theirs = Authority::new();
-    server.assert_rejected("require", "has no TLS");
+    server.assert_untrusted("require", "has no TLS");
     server.assert_accepted("prefer");
 
     server.present(&ours.issue("IP:127.0.0.1"), ours);
     server.assert_accepted("require");
     server.assert_accepted(&trusting("verify-full", ours));
-    server.assert_rejected(&trusting("verify-full", &theirs), "sslrootcert");
-    server.assert_rejected(&trusting("verify-ca", &theirs), "sslrootcert");
-    server.assert_rejected(&trusting("require", &theirs), "sslrootcert");
-    for mode in ["disable", "allow", "prefer"] {
+    server.assert_untrusted(&trusting("verify-full", &theirs), "sslrootcert");
+    server.assert_untrusted(&trusting("verify-ca", &theirs), "sslrootcert");
+    server.assert_untrusted(&trusting("require", &theirs), "sslrootcert");
+    server.assert_untrusted(&trusting("prefer", &theirs), "sslrootcert");
+    // An empty `sslmode` counts as none.
+    server.assert_untrusted(&trusting("", &theirs), "sslrootcert");
+    server.assert_accepted(&trusting("", ours));
+    server.assert_untrusted("verify-full&ssl=true", "sslrootcert");
+    server.assert_accepted("&ssl=true");
+    for mode in ["disable", "allow"] {
         server.assert_accepted(&trusting(mode, &theirs));
     }
 
     server.present(&ours.issue("DNS:elsewhere"), ours);
-    server.assert_rejected(&trusting("verify-full", ours), "elsewhere");
+    server.assert_untrusted(&trusting("verify-full", ours), "elsewhere");
     server.assert_accepted(&trusting("verify-ca", ours));
 
     server.present(&ours.issue_expired("IP:127.0.0.1"), ours);
-    server.assert_rejected(&trusting("verify-ca", ours), "expired");
+    server.assert_untrusted(&trusting("verify-ca", ours), "expired");
     server.assert_accepted("require");
 }
 

@@ -13,6 +13,7 @@ use super::url::{MysqlSecurity, MysqlSettings};
 use super::wire::{MysqlWire, WireError};
 use crate::store::net::hosts::Address;
 use crate::store::net::stream::Stream;
+use crate::store::net::trust;
 
 /// The first byte of an authentication switch request, and of a packet with more auth data.
 const AUTH_SWITCH: u8 = 0xfe;
@@ -36,10 +37,11 @@ pub(super) struct MysqlGreeting {
 /// Fails if the server rejects the login. If the server requires an unsupported feature, the error
 /// has the kind `Unsupported` and names the feature.
 pub(super) fn authenticate(
-    stream: Stream,
+    mut stream: Stream,
     settings: &MysqlSettings,
     address: &Address,
 ) -> Result<(MysqlWire, MysqlGreeting), WireError> {
+    let security = settings.security_for(stream.peer_address()?.ip())?;
     let mut wire = MysqlWire::new(stream);
     let packet = wire.next()?.to_vec();
     let hello = ParseBuf(&packet).parse::<HandshakePacket<'_>>(())?;
@@ -61,11 +63,11 @@ pub(super) fn authenticate(
         | CapabilityFlags::CLIENT_PLUGIN_AUTH;
     let mut is_secure = false;
     let offers_tls = hello.capabilities().contains(CapabilityFlags::CLIENT_SSL);
-    match &settings.security {
+    match security {
         MysqlSecurity::Always(_) if !offers_tls => {
-            return Err(unsupported(
-                "it has no TLS; set ssl_cert and ssl_key there, or sslmode=disable in the URL",
-            ));
+            return Err(WireError::Lost(trust::untrusted(
+                "it has no TLS; set ssl_cert and ssl_key there, or make sslmode=disable the URL's only TLS parameter",
+            )));
         }
         MysqlSecurity::Always(tls) | MysqlSecurity::IfOffered(tls) if offers_tls => {
             flags |= CapabilityFlags::CLIENT_SSL;

@@ -5,3 +5,4 @@ pub(super) mod resolver;
 pub(super) mod stream;
 #[cfg(feature = "tls")]
 pub(super) mod tls;
+pub(super) mod trust;

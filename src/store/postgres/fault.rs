@@ -1,30 +1,47 @@
 //! Classifies Postgres errors and adds advice to them. See `sql/retry.rs` for the retry policy.
 
+use std::io;
+
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
 use crate::error::{Error, ErrorKind};
+#[cfg(feature = "tls")]
+use crate::store::net::tls;
+use crate::store::net::trust;
 use crate::store::pool::ConnectionFailure;
 use crate::store::sql::retry::SqlFault;
 
 /// Classifies the driver's error for a request to `server`, and keeps that error as the source.
 pub(super) fn explain(server: &str, error: tokio_postgres::Error) -> SqlFault {
-    classify(server, &error).with_source(error)
+    match why_untrusted(&error) {
+        Some(why) => untrusted(server, trust::untrusted(why)),
+        None => classify(server, &error).with_source(error),
+    }
+}
+
+/// Creates the fault for a `cause` from [`trust`].
+pub(super) fn untrusted(server: &str, cause: io::Error) -> SqlFault {
+    SqlFault::broken(Error::store(format!("{server} can't be used: {cause}"))).with_source(cause)
+}
+
+fn why_untrusted(error: &tokio_postgres::Error) -> Option<String> {
+    #[cfg(feature = "tls")]
+    if tls::is_bad_certificate(error) {
+        return tls::explain(error);
+    }
+    (cause(error) == "server does not support TLS").then(|| {
+        "it has no TLS; set ssl = on there, or make sslmode=disable the URL's only TLS parameter".into()
+    })
 }
 
 fn classify(server: &str, error: &tokio_postgres::Error) -> SqlFault {
     let Some(db_error) = error.as_db_error() else {
         #[cfg(feature = "tls")]
-        if let Some(why) = crate::store::net::tls::explain(error) {
+        if let Some(why) = tls::explain(error) {
             let text = format!("there is no TLS connection to {server}: {why}");
             return SqlFault::broken(Error::store(text));
         }
-        let cause = cause(error);
-        if cause == "server does not support TLS" {
-            let text =
-                format!("{server} has no TLS; set ssl = on there, or sslmode=disable in the URL");
-            return SqlFault::broken(Error::store(text));
-        }
-        return SqlFault::connection_lost(server, cause);
+        return SqlFault::connection_lost(server, cause(error));
     };
     let text = format!("{server}: {}{}", db_error.message(), advice(db_error.code()));
     match *db_error.code() {

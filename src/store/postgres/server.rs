@@ -8,7 +8,7 @@ use tokio_postgres::config::Host;
 
 use super::dial::{PostgresHost, targets};
 use super::parameters::{PostgresSettings, TargetSessionAttrs};
-use super::security::{Security, invalid};
+use super::security::{SecurityPolicy, invalid};
 use super::table_lock::TableLock;
 use super::url::split_login;
 use crate::error::Error;
@@ -18,7 +18,7 @@ pub(super) struct PostgresServer {
     pub(super) config: Config,
     /// The server's name for error messages, without the password.
     pub(super) name: String,
-    pub(super) security: Security,
+    pub(super) security: SecurityPolicy,
     /// The path of the password file.
     pub(super) passfile: Option<PathBuf>,
     pub(super) required_attrs: TargetSessionAttrs,
@@ -52,7 +52,7 @@ impl PostgresServer {
         };
         let location = format!("{}{port}", hosts.join(","));
         let name = MisplacedPasswords::find(url, split_login).server_name("postgres", &location);
-        let security = Security::new(&security)?;
+        let security = SecurityPolicy::new(security)?;
         let targets = targets(&config);
         let pooled = AtomicBool::new(false);
         let table_lock = TableLock::default();

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use super::{Layer, Socket};
 use crate::error::{Error, ErrorKind};
 #[cfg(feature = "tls")]
-use crate::store::net::tls;
+use crate::store::net::{tls, trust};
 
 #[cfg(feature = "tls")]
 type Config = std::sync::Arc<rustls::ClientConfig>;
@@ -28,7 +28,7 @@ impl UnwindSafe for Tls {}
 impl RefUnwindSafe for Tls {}
 
 /// The TLS parameters of a URL, as in libpq: `sslmode`, `sslrootcert`, `sslcert` and `sslkey`.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(in crate::store) struct Parameters {
     mode: Option<String>,
     roots: Option<PathBuf>,
@@ -145,6 +145,7 @@ impl fmt::Debug for Tls {
 #[cfg(feature = "tls")]
 pub(super) fn explain_tls_error(error: io::Error) -> io::Error {
     match tls::explain(&error) {
+        Some(why) if tls::is_bad_certificate(&error) => trust::untrusted(why),
         Some(why) => io::Error::new(io::ErrorKind::Unsupported, why),
         None => error,
     }

@@ -31,6 +31,9 @@ use rustls::{
 
 use crate::error::{Error, ErrorKind};
 
+/// The last resort for a server whose certificate has an unknown issuer.
+const ACCEPT_ANY: &str = "or accept any certificate with sslmode=require and no sslrootcert";
+
 /// The TLS options of a URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TlsOptions {
@@ -98,10 +101,19 @@ fn provider() -> Arc<CryptoProvider> {
 
 /// Describes a TLS failure and its remedy. Returns `None` if the error is not about TLS.
 pub(crate) fn explain(error: &(dyn StdError + 'static)) -> Option<String> {
+    find_tls_error(error).map(explain_tls)
+}
+
+/// Returns whether the error means that the server's certificate has failed its verification.
+pub(crate) fn is_bad_certificate(error: &(dyn StdError + 'static)) -> bool {
+    matches!(find_tls_error(error), Some(rustls::Error::InvalidCertificate(_)))
+}
+
+fn find_tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(error) = error.downcast_ref() {
-            return Some(explain_tls(error));
+            return Some(error);
         }
         // `io::Error::source` skips the wrapped error, so unwrap it explicitly.
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
@@ -166,10 +178,14 @@ fn explain_certificate(error: &CertificateError) -> String {
             "its certificate isn't valid yet; correct this machine's clock, or the server's certificate".into()
         }
         // A bad signature means that a different CA with the same name issued the certificate.
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => "its certificate is signed by a CA that this system doesn't trust; \
-             set sslrootcert to the file with that CA's certificate"
-            .into(),
-        // rustls has no variant for this error, only the message of its parser.
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => format!(
+            "its certificate is signed by a CA that this system doesn't trust; \
+             set sslrootcert to the file with that CA's certificate, {ACCEPT_ANY}"
+        ),
+        // rustls has no variants for these errors, only the messages of its parser.
+        CertificateError::Other(error) if error.to_string() == "CaUsedAsEndEntity" => format!(
+            "its certificate is self-signed; set sslrootcert to a copy of that certificate, {ACCEPT_ANY}"
+        ),
         CertificateError::Other(error) if error.to_string() == "UnsupportedCertVersion" => {
             "its certificate has the old format X.509 version 1, which can't name a server; \
              reissue it with a subjectAltName"
@@ -432,7 +448,9 @@ mod tests {
         let other = Authority::new();
         let own = (ours.certificate(), ours.certificate().with_extension("key"));
         assert_eq!(handshake(&trusting(&ours, Verify::Authority), server(&own, None)), Ok(()));
-        assert!(handshake(&trusting(&other, Verify::Authority), server(&own, None)).is_err());
+        let error = handshake(&trusting(&other, Verify::Authority), server(&own, None))
+            .expect_err("unknown");
+        assert!(error.contains("is self-signed; set sslrootcert"), "{error}");
         let error =
             handshake(&trusting(&ours, Verify::Name), server(&own, None)).expect_err("no name");
         assert!(error.ends_with("reissue it with subjectAltName=DNS:localhost"), "{error}");
