@@ -256,9 +256,7 @@ fn frozen_store_does_not_extend_deadlines() {
         let callers: Vec<_> =
             (0..4).map(|_| scope.spawn(|| kind(one.begin_timeout("k", SHORT)))).collect();
         for caller in callers {
-            let left = caller.join().unwrap();
-            // The permit holder gets `Store`, and its followers may time out.
-            assert!(matches!(left, ErrorKind::Store | ErrorKind::Timeout), "{left:?}");
+            assert_eq!(ErrorKind::Store, caller.join().unwrap());
         }
         assert_eq!(ErrorKind::Store, kind(one.begin_timeout("l", SHORT)));
     });

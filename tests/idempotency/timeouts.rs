@@ -138,3 +138,70 @@ fn probe_and_claim_share_one_deadline() {
     let claims = one.flaky.deadlines(Operation::Claim);
     assert!(one.flaky.deadlines(Operation::Read).contains(&claims[1]));
 }
+
+/// Returns the errors of a blocking, an asynchronous and a batch caller with a short timeout.
+fn errors_of_hurried_callers(process: &Process) -> [ErrorKind; 3] {
+    let request = || process.request("k").timeout(SHORT);
+    let batch = || process.try_run_many([request()], |_| Err("the key is not vacant"));
+    thread::scope(|scope| {
+        let callers = [
+            scope.spawn(|| kind(request().begin())),
+            scope.spawn(|| kind(pollster::block_on(request().begin_async()))),
+            scope.spawn(|| kind(batch().unwrap().remove(0))),
+        ];
+        callers.map(|caller| caller.join().unwrap())
+    })
+}
+
+#[test]
+fn followers_of_an_unanswered_claim_get_a_store_error() {
+    let [one] = processes(|table| table.store_timeout(LONG));
+    let gate = one.flaky.hold_next(Operation::Claim);
+    thread::scope(|scope| {
+        let holder = scope.spawn(|| one.begin_waiting("k"));
+        gate.wait_arrived(1);
+        let errors = errors_of_hurried_callers(&one);
+        gate.open();
+        holder.join().unwrap().lead().complete(response(1)).unwrap();
+        assert_eq!([ErrorKind::Store; 3], errors);
+    });
+}
+
+#[test]
+fn followers_of_a_known_leader_time_out_although_the_store_is_silent() {
+    let [one, two] = processes(|table| table.store_timeout(LONG));
+    let lead = one.begin("k").lead();
+    thread::scope(|scope| {
+        let watcher = scope.spawn(|| two.begin_waiting("k"));
+        two.flaky.wait_ended(Operation::Claim, 2); // The second claim follows the subscription.
+        let gates = [&one, &two].map(|process| process.flaky.freeze());
+        let errors = [&one, &two].map(errors_of_hurried_callers);
+        for gate in gates {
+            gate.open();
+        }
+        lead.complete(response(1)).unwrap();
+        assert_eq!(1, watcher.join().unwrap().shared());
+        assert_eq!([[ErrorKind::Timeout; 3]; 2], errors);
+    });
+}
+
+/// A store that is only slower than the timeout has not failed.
+#[test]
+fn late_follower_times_out_once_a_slow_claim_is_granted() {
+    let [one] = processes(|table| table.store_timeout(LONG));
+    // A stalled machine can use up the store's extra time, so the test may need another attempt.
+    wait_until("a timeout", || {
+        let gate = one.flaky.hold_next(Operation::Claim);
+        thread::scope(|scope| {
+            let holder = scope.spawn(|| one.begin_waiting("k"));
+            gate.wait_arrived(1);
+            let hurried = scope.spawn(|| kind(one.begin_timeout("k", SHORT)));
+            pass(SHORT * 3);
+            gate.open();
+            let lead = holder.join().unwrap().lead();
+            let error = hurried.join().unwrap();
+            lead.cancel().unwrap();
+            error == ErrorKind::Timeout
+        })
+    });
+}

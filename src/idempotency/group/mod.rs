@@ -15,8 +15,8 @@
 //!
 //! If a claim was waiting for a lead, the store returns that lead's response even after a `forget`.
 //! A caller that begins after a `forget` on this table therefore ignores every [`SeenLead`] from
-//! before that `forget`. A `forget` in another process is noticed only by the group's next claim,
-//! because followers don't query the store.
+//! before that `forget`. A `forget` in another process is noticed by the group's next claim, or by
+//! the completion of its local leader, because followers don't query the store.
 
 pub(super) mod forget_log;
 pub(super) mod work_error;
@@ -205,6 +205,7 @@ impl LocalGroups {
     pub fn pass_on(&self, group: u64, lead: SeenLead, end: LeadEnd) {
         let id = lead_id(group);
         let _ = self.flights.set_note(id, [lead.epoch, lead.seen_at.0, NO_SUCCESSOR, NEVER]);
+        let _ = self.flights.set_confirmed(id, true);
         let _ = match end {
             LeadEnd::Abandoned => self.flights.release(id, true),
             LeadEnd::Unused => self.flights.release(id, false),
@@ -370,6 +371,12 @@ impl ClaimPermit {
             self.remote = Some(Arc::clone(remote));
             self.groups.flights.begin_remote_wait(lead_id(self.group), remote, log_at);
         }
+    }
+
+    /// Records whether another process or a transaction is known to have the key. Otherwise the
+    /// followers only wait for the store, and must not get `Timeout`.
+    pub fn set_leader_known(&self, is_known: bool) {
+        let _ = self.groups.flights.set_confirmed(lead_id(self.group), is_known);
     }
 
     /// Logs a lead that the holder has found in another process, if that lead is overdue.
