@@ -1,6 +1,16 @@
 //! Fast paths for two steps that every lead needs: encoding a script call and parsing an integer
 //! reply. The `redis` crate is slower at both: it copies command arguments twice, and its parser
 //! zeroes 8 KiB even for an integer reply. All other messages use the crate.
+//!
+//! With redis 1.8 on x86-64, `valgrind --tool=callgrind` counts these instructions. It counts about
+//! one for each byte of a large copy, so the ratios overstate the difference in time.
+//!
+//! | Step | This file | The crate |
+//! |-|-|-|
+//! | encoding nine arguments, the last of 100 bytes | 1,750 | 3,050 |
+//! | the same with 4 KiB | 2,300 | 4,140 |
+//! | the same with 1 MiB | 1,050,000 | 2,100,000 |
+//! | parsing an integer | 220 | 9,200 |
 
 /// Encodes a command as a RESP array.
 pub(super) fn pack<'a>(words: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {
