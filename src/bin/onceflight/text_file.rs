@@ -1,30 +1,44 @@
-//! Reads text files, and handles byte order marks.
+//! Reads files that an editor may have saved with a byte order mark, which parsers do not expect.
 
 use std::path::Path;
 use std::{fs, io};
 
+const BYTE_ORDER_MARK: &str = "\u{feff}";
+
+/// Reads a file whose parser works on bytes, or tolerates comments in another encoding.
 pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
-    fs::read(path).and_then(strip_bom)
+    fs::read(path).map(strip_bom)
 }
 
-/// Strips a UTF-8 byte order mark, which parsers do not expect, and rejects UTF-16.
-pub fn strip_bom(mut text: Vec<u8>) -> io::Result<Vec<u8>> {
-    match text[..] {
-        [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, ..] => {
-            return Err(io::Error::other("the text is UTF-16; save it as UTF-8"));
-        }
-        [0xef, 0xbb, 0xbf, ..] => drop(text.drain(..3)),
-        _ => {}
+/// Reads a file that has to be UTF-8 throughout. The error for any other file names that encoding.
+pub fn read_to_string(path: impl AsRef<Path>) -> io::Result<String> {
+    Ok(fs::read_to_string(path)?.trim_start_matches(BYTE_ORDER_MARK).to_owned())
+}
+
+pub fn strip_bom(mut text: Vec<u8>) -> Vec<u8> {
+    if text.starts_with(BYTE_ORDER_MARK.as_bytes()) {
+        text.drain(..BYTE_ORDER_MARK.len());
     }
-    Ok(text)
+    text
 }
 
 #[cfg(test)]
 mod tests {
-    /// The certificate tests cover real byte order marks.
+    use std::{env, process};
+
+    use super::*;
+
     #[test]
-    fn binary_data_is_not_mistaken_for_utf_16() {
-        assert_eq!(super::strip_bom(b"\xff\xfe\xff\xff".to_vec()).unwrap(), b"\xff\xfe\xff\xff");
-        assert!(super::strip_bom(b"\xfe\xff\0{".to_vec()).is_err());
+    fn text_may_have_a_byte_order_mark_but_must_be_utf_8() {
+        let path = env::temp_dir().join(format!("onceflight-text-{}", process::id()));
+        let text = "\u{feff}sqlite:keys.db";
+        fs::write(&path, text).unwrap();
+        assert_eq!(read_to_string(&path).unwrap(), "sqlite:keys.db");
+
+        let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        fs::write(&path, wide).unwrap();
+        let error = read_to_string(&path).unwrap_err().to_string();
+        fs::remove_file(path).unwrap();
+        assert!(error.contains("UTF-8"), "{error}");
     }
 }

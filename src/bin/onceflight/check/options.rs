@@ -140,7 +140,7 @@ fn header(text: &str) -> Result<(HeaderName, HeaderValue), &'static str> {
 fn file(path: &str) -> Result<Vec<u8>, CommandError> {
     let mut body = Vec::new();
     let read = match path {
-        "-" => io::stdin().read_to_end(&mut body).and_then(|_| text_file::strip_bom(body)),
+        "-" => io::stdin().read_to_end(&mut body).map(|_| text_file::strip_bom(body)),
         path => text_file::read(path),
     };
     read.map_err(|error| CommandError::Usage(format!("--body-file: {path}: {error}")))

@@ -15,6 +15,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::text_file;
 
+const PEM_ADVICE: &str = "use the PEM format, and save it as UTF-8";
+
 #[allow(deprecated)] // `ring` has no post-quantum key exchange, but the provider that does takes minutes to build.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
@@ -71,13 +73,16 @@ impl ResolvesClientCert for Certificate {
 
 fn load_certified_key(flags: &str, certificate: &str, key: &str) -> Result<CertifiedKey, String> {
     let chain_error = |error: pem::Error| format!("{flags}-cert: {certificate}: {error}");
-    let key_error = |error: pem::Error| format!("{flags}-key: {key}: {error}");
+    let key_error = |error: pem::Error| match error {
+        pem::Error::NoItemsFound => format!("{flags}-key: {key} contains no key; {PEM_ADVICE}"),
+        error => format!("{flags}-key: {key}: {error}"),
+    };
     let read = |path| text_file::read(path).map_err(pem::Error::Io);
     let chain = read(certificate)
         .and_then(|text| CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>())
         .map_err(chain_error)?;
     if chain.is_empty() {
-        return Err(format!("{flags}-cert: {certificate} contains no certificate"));
+        return Err(format!("{flags}-cert: {certificate} contains no certificate; {PEM_ADVICE}"));
     }
     let text = read(key).map_err(key_error)?;
     if text.windows(9).any(|word| word == b"ENCRYPTED") {

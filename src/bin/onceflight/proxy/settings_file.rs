@@ -12,6 +12,8 @@ const QUOTES: [char; 2] = ['"', '\''];
 /// Word processors and web pages replace ASCII quotes with these characters.
 const TYPOGRAPHIC_QUOTES: [char; 9] = ['“', '”', '„', '‘', '’', '‚', '«', '»', '`'];
 
+const NOT_UTF_8: &str = "the line is not valid UTF-8; save the file as UTF-8";
+
 /// A flag's name without dashes, and its value.
 pub type Entry<'t> = (&'t str, Option<&'t str>);
 
@@ -36,6 +38,9 @@ pub fn parse_line(
     let name_end = line.find(|c: char| c.is_whitespace() || c == '=').unwrap_or(line.len());
     let (name, rest) = line.split_at(name_end);
     let name = name.trim_start_matches('-');
+    if name.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(NOT_UTF_8);
+    }
     if name.is_empty() {
         return Err("the line must start with the name of a flag");
     }
@@ -45,7 +50,7 @@ pub fn parse_line(
         _ => unquoted(rest, is_free_text(name))?,
     };
     if value.is_some_and(|value| value.contains(char::REPLACEMENT_CHARACTER)) {
-        return Err("the value is not valid UTF-8; save the file as UTF-8");
+        return Err(NOT_UTF_8);
     }
     Ok(Some((name, value)))
 }
@@ -159,6 +164,7 @@ mod tests {
             ("store sqlite:keys.db --at-most-once", "one flag per line"),
             ("store \"sqlite:a\\tb\"", "escapes"),
             ("store sqlite:k\u{fffd}se.db", "UTF-8"),
+            ("\u{fffd}\u{fffd}#\0 \0a\0", "UTF-8"),
             ("= sid", "name of a flag"),
         ] {
             assert!(parse(line).is_err_and(|error| error.contains(cause)), "{line}");

@@ -319,9 +319,6 @@ fn certificates(parameter: &str, path: &Path) -> Result<Vec<CertificateDer<'stat
 /// first item.
 fn read(path: &Path) -> Result<Vec<u8>, pem::Error> {
     let mut text = fs::read(path).map_err(pem::Error::Io)?;
-    if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
-        return Err(pem::Error::Io(io::Error::other("it is UTF-16: save it as UTF-8")));
-    }
     if text.starts_with("\u{feff}".as_bytes()) {
         text.drain(..3);
     }
@@ -333,9 +330,12 @@ fn unusable(parameter: &str, path: &Path, error: &(dyn StdError + 'static)) -> E
     let why = match error.downcast_ref::<pem::Error>() {
         Some(pem::Error::Io(error)) => error.to_string(),
         Some(pem::Error::NoItemsFound) if parameter == "sslkey" => {
-            "it contains no unencrypted private key in PEM format".into()
+            "it contains no unencrypted private key; use the PEM format, and save it as UTF-8"
+                .into()
         }
-        Some(pem::Error::NoItemsFound) => "it contains no certificate in PEM format".into(),
+        Some(pem::Error::NoItemsFound) => {
+            "it contains no certificate; use the PEM format, and save it as UTF-8".into()
+        }
         _ => error.to_string(),
     };
     invalid(&format!("{parameter} {path}: {why}"))
