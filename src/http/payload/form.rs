@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use percent_encoding::percent_decode_str;
+
 use super::fields::{FormField, MAX_FIELDS};
 use super::ignored_fields::IgnoredFields;
 
@@ -41,26 +43,10 @@ pub(super) fn encoded<'b>(
 }
 
 fn decoded(text: &str) -> Cow<'_, [u8]> {
-    if !text.contains('%') && !text.contains('+') {
-        return text.as_bytes().into();
+    if text.contains('+') {
+        return percent_decode_str(&text.replace('+', " ")).collect();
     }
-    let plus_to_space = |&byte: &u8| if byte == b'+' { b' ' } else { byte };
-    let mut runs = text.split('%').map(str::as_bytes);
-    let mut decoded = Vec::with_capacity(text.len());
-    decoded.extend(runs.next().unwrap_or_default().iter().map(plus_to_space));
-    for run in runs {
-        let (byte, rest) = decode_hex(run).unwrap_or((b'%', run));
-        decoded.push(byte);
-        decoded.extend(rest.iter().map(plus_to_space));
-    }
-    decoded.into()
-}
-
-/// Decodes two leading hexadecimal digits, and returns the byte and the rest.
-fn decode_hex(text: &[u8]) -> Option<(u8, &[u8])> {
-    let digit = |at: usize| char::from(*text.get(at)?).to_digit(16);
-    let byte = u8::try_from(digit(0)? << 4 | digit(1)?).ok()?;
-    Some((byte, &text[2..]))
+    percent_decode_str(text).into()
 }
 
 /// Converts CRLF to LF, because browsers send the former and scripts the latter.
@@ -138,4 +124,15 @@ pub(super) fn parameter<'v>(value: &'v [u8], wanted: &str) -> Option<&'v [u8]> {
         let bare = value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\""));
         name.eq_ignore_ascii_case(wanted.as_bytes()).then(|| bare.unwrap_or(value))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    /// Stored fingerprints depend on these bytes.
+    #[test]
+    fn invalid_escapes_stay_as_written() {
+        assert_eq!(*super::decoded("a+%2B%2b%ff"), *b"a ++\xff");
+        assert_eq!(*super::decoded("%%41%zz%4+%+1%"), *b"%A%zz%4 % 1%");
+        assert_eq!(*super::decoded("%2541"), *b"%41");
+    }
 }
