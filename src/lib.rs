@@ -53,6 +53,9 @@ pub mod client;
 mod error;
 mod fingerprint;
 mod hash;
+#[cfg(any(feature = "http", feature = "ureq"))]
+#[doc(hidden)]
+pub mod header_fields;
 #[cfg(feature = "http")]
 pub mod http;
 #[cfg(feature = "store")]

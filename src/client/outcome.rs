@@ -9,10 +9,11 @@ use ureq::http::response::Parts;
 use ureq::{Body, BodyReader};
 
 use super::parts::{BodyError, ResponseHead, SharedFailure};
-use super::policy::{self, has_cache_directive};
+use super::policy;
 use super::reader::Reader;
 use super::settings::CallSettings;
 use super::stream::SharedStream;
+use crate::header_fields::CacheControl;
 
 /// The value stored in the table.
 pub(super) struct TableEntry {
@@ -79,7 +80,7 @@ pub(super) fn receive(
     let is_lines = matches!(body.mime_type(), Some("application/x-ndjson" | "application/jsonl"));
     // The stream that a GET returns may be a session or a feed that each caller needs separately.
     // It is therefore shared only if it has `Cache-Control: public`.
-    let is_public = has_cache_directive(&parts, "public");
+    let is_public = CacheControl::of(&parts.headers).public;
     let is_shareable =
         matches!(purpose, ResponseConsumer::Followers { is_get } if !is_get || is_public);
     let is_stream = (is_events || is_lines) && is_shareable && parts.status.is_success();
@@ -170,7 +171,7 @@ impl SharedOutcome {
 
     /// Returns `true` if the response has `Cache-Control: no-store`.
     pub fn is_no_store(&self) -> bool {
-        matches!(self, Self::Response { head, .. } if has_cache_directive(&head.parts, "no-store"))
+        matches!(self, Self::Response { head, .. } if CacheControl::of(&head.parts.headers).no_store)
     }
 
     /// Returns the approximate size in bytes.

@@ -5,7 +5,7 @@
 
 use ureq::http::header::RETRY_AFTER;
 use ureq::http::request::Parts;
-use ureq::http::{HeaderMap, HeaderName, Method, response};
+use ureq::http::{HeaderMap, HeaderName, Method};
 
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
@@ -66,13 +66,6 @@ fn is_query(body: &str) -> Option<bool> {
 /// Returns `true` if the request is safe to send again even if it may have been executed.
 pub(super) fn is_repeatable(method: &Method, headers: &HeaderMap) -> bool {
     !matches!(*method, Method::POST | Method::PATCH) || headers.contains_key(IDEMPOTENCY_KEY)
-}
-
-/// Returns `true` if the response's `Cache-Control` contains `directive`.
-pub(super) fn has_cache_directive(response: &response::Parts, directive: &str) -> bool {
-    let lines = response.headers.get_all("cache-control").iter();
-    let mut all = lines.flat_map(|line| line.as_bytes().split(|&byte| byte == b','));
-    all.any(|part| part.trim_ascii().eq_ignore_ascii_case(directive.as_bytes()))
 }
 
 /// Returns `true` if the status is retryable. 500 is final, because the server may have done part

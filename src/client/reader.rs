@@ -10,7 +10,8 @@ use ureq::http::HeaderMap;
 use ureq::http::header::VARY;
 use ureq::http::response::Parts;
 
-use super::policy::{CREDENTIAL_HEADERS, has_cache_directive};
+use super::policy::CREDENTIAL_HEADERS;
+use crate::header_fields::{CacheControl, list};
 
 pub(super) const WARNING: &str = "a response marked private or no-store was not shared with an \
     identical request, because an inner middleware may have added a credential for another user; \
@@ -35,9 +36,8 @@ impl Reader {
 
     /// Returns whether this reader may receive a response that was requested for `leader`.
     pub fn may_read(&self, leader: &Self, response: &Parts) -> bool {
-        let is_private =
-            has_cache_directive(response, "private") || has_cache_directive(response, "no-store");
-        if !is_private {
+        let cache_control = CacheControl::of(&response.headers);
+        if !cache_control.private && !cache_control.no_store {
             return true;
         }
         // Requests without a caller count as one user, unless the response depends on a credential
@@ -47,13 +47,25 @@ impl Reader {
     }
 
     fn lacks_credential_named_in_vary(&self, response: &Parts) -> bool {
-        let lines = response.headers.get_all(VARY).iter();
-        let mut varying = lines.flat_map(|line| line.as_bytes().split(|&byte| byte == b','));
-        varying.any(|name| {
-            let mut credentials = CREDENTIAL_HEADERS.into_iter().zip(self.has_credential);
-            credentials.any(|(credential, is_present)| {
-                !is_present && name.trim_ascii().eq_ignore_ascii_case(credential.as_bytes())
-            })
-        })
+        let mut credentials = CREDENTIAL_HEADERS.into_iter().zip(self.has_credential);
+        credentials
+            .any(|(name, is_present)| !is_present && list::has(&response.headers, &VARY, name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ureq::http::Response;
+
+    use super::*;
+
+    #[test]
+    fn private_with_header_names_is_private() {
+        let response = Response::builder().header("cache-control", "private=\"set-cookie\"");
+        let (response, ()) = response.body(()).unwrap().into_parts();
+        let ada = Reader::new(Some(b"ada"), &HeaderMap::new());
+        let bob = Reader::new(Some(b"bob"), &HeaderMap::new());
+        assert!(ada.may_read(&ada, &response));
+        assert!(!bob.may_read(&ada, &response));
     }
 }

@@ -3,6 +3,8 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
+use crate::header_fields::essence;
+
 /// The header that says whether a request was executed, which decides how its key is settled. An
 /// application sets it to inform this library, and this library sets it to inform an `onceflight`
 /// proxy in front of the server. No other client receives the header.
@@ -61,11 +63,6 @@ pub(super) fn to_map<'f>(fields: impl Iterator<Item = HeaderField<'f>>) -> Heade
         }
     }
     headers
-}
-
-/// Returns a `Content-Type` without its parameters.
-pub(crate) fn essence(content_type: &[u8]) -> &[u8] {
-    content_type.split(|&byte| byte == b';').next().unwrap_or_default().trim_ascii()
 }
 
 /// Returns whether a `Content-Type` is one of `types`, ignoring its parameters.

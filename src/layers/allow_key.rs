@@ -9,6 +9,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 
+use crate::header_fields::list;
 use crate::http::request::key;
 
 /// Removes `Idempotency-Key` from the headers for which a preflight request asks permission.
@@ -17,7 +18,7 @@ use crate::http::request::key;
 pub(super) fn take_key(method: &Method, request: &mut HeaderMap) -> Option<HeaderValue> {
     let requested =
         request.get(ACCESS_CONTROL_REQUEST_HEADERS).filter(|_| method == Method::OPTIONS)?;
-    let names = requested.to_str().ok()?.split(',').map(str::trim).filter(|name| !name.is_empty());
+    let names = list::members(requested.to_str().ok()?.as_bytes()).flat_map(str::from_utf8);
     let (keys, others): (Vec<_>, Vec<_>) = names.partition(|name| key::is_header(name));
     if keys.is_empty() {
         return None;

@@ -13,31 +13,28 @@ use bytes::{Buf, Bytes, buf};
 use flate2::read::MultiGzDecoder;
 use http_body::Frame;
 
-use super::fields::list;
 use super::{Body, BoxError, Polled};
+use crate::header_fields::{lines, list, weighted};
 
 /// Maximum length of a decompressed chunk.
 const MAX_CHUNK_LEN: u64 = 32 << 10;
 
 /// Returns whether a request accepts gzip.
 pub(super) fn is_accepted(request: &HeaderMap) -> bool {
-    let codings = list(request, &ACCEPT_ENCODING);
-    let accepts = |names: &[&str]| {
-        codings.iter().find_map(|member| {
-            let (coding, weight) = member.split_once(';').unwrap_or((member, ""));
-            let is_match = names.iter().any(|name| coding.trim().eq_ignore_ascii_case(name));
-            let weight =
-                weight.split_once('=').map_or(Ok(1.0), |(_, weight)| weight.trim().parse());
-            is_match.then_some(weight != Ok(0.0_f32))
-        })
-    };
-    accepts(&["gzip", "x-gzip"]).or_else(|| accepts(&["*"])).unwrap_or(false)
+    let codings = || lines(request, &ACCEPT_ENCODING).flat_map(weighted::parse);
+    let named = codings().find(|coding| is_gzip(coding.name()));
+    let applicable = named.or_else(|| codings().find(|coding| coding.name() == b"*"));
+    applicable.is_some_and(|coding| coding.weight > 0)
 }
 
 /// Returns whether gzip is a response's only content coding.
 pub(super) fn is_gzipped(response: &HeaderMap) -> bool {
-    let codings = list(response, &CONTENT_ENCODING);
-    matches!(&codings[..], [only] if ["gzip", "x-gzip"].iter().any(|it| only.eq_ignore_ascii_case(it)))
+    let mut codings = list::of(response, &CONTENT_ENCODING);
+    codings.next().is_some_and(is_gzip) && codings.next().is_none()
+}
+
+fn is_gzip(coding: &[u8]) -> bool {
+    coding.eq_ignore_ascii_case(b"gzip") || coding.eq_ignore_ascii_case(b"x-gzip")
 }
 
 /// Returns the response with a decompressed body.

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from typing import Awaitable, Callable, List, NamedTuple, Optional, Tuple
 
+from .._common.header_fields import members
 from .rules import KEYS, Answer, Field, Headers
 
 ORIGIN = "access-control-allow-origin"
@@ -53,7 +54,7 @@ FAILED_PREFLIGHT = Answer(500, [], b"")
 
 def split(requested: str) -> Tuple[str, List[str]]:
     """Splits ``Access-Control-Request-Headers`` into the application's headers and the idempotency key headers."""
-    names = [name.strip() for name in requested.split(",")]
+    names = members(requested)
     keys = [name for name in names if name.lower() in KEYS]
     return ",".join(name for name in names if name not in keys), keys
 

@@ -8,6 +8,7 @@ from typing import Iterable, Tuple
 from urllib.parse import parse_qsl
 from uuid import uuid4
 
+from .._common.header_fields import members, name_of
 from .._http.rules import Answer
 
 KEY_FIELD = "idempotency_key"
@@ -56,9 +57,9 @@ def private_cache_control(cache_control: str) -> str:
     If a shared cache served the page, all its visitors would get the same key. The browser is still allowed to cache
     the page, because the form must have the same key after the user presses "Back".
     """
-    directives = [part.strip() for part in cache_control.split(",")]
-    shared = ("", "public", "private", "s-maxage")
-    return ", ".join(["private", *(part for part in directives if part.partition("=")[0].lower() not in shared)])
+    replaced = ("public", "private", "s-maxage")
+    kept = [directive for directive in members(cache_control) if name_of(directive) not in replaced]
+    return ", ".join(["private", *kept])
 
 
 def adjust_headers(head: Answer, has_key: bool, is_for_proxy: bool) -> Answer:

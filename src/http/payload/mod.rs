@@ -19,8 +19,8 @@ use std::borrow::Cow;
 pub(crate) use ignored_fields::IgnoredFields;
 pub(super) use unpack::unpack;
 
-use super::headers::essence;
 use crate::fingerprint::Fingerprinter;
+use crate::header_fields::essence;
 
 /// Adds a body's canonical form to a fingerprint, as its last fields. Two bodies add the same
 /// fields if and only if they are equivalent.

@@ -2,6 +2,8 @@
 //! does when it navigates or submits a form. Programs accept `*/*` or JSON, and get a problem
 //! document.
 
+use crate::header_fields::{split_once, weighted};
+
 /// The format of a rejection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Format {
@@ -21,7 +23,6 @@ impl Format {
 
     /// Chooses the format from an `Accept` header.
     pub fn preferred(accept: &[u8]) -> Self {
-        let Ok(accept) = str::from_utf8(accept) else { return Self::Document };
         let [page, json, problem] =
             [("text", "html"), ("application", "json"), ("application", "problem+json")]
                 .map(|(kind, subtype)| preference(accept, kind, subtype));
@@ -34,34 +35,20 @@ impl Format {
 type Preference = (u16, u8);
 
 /// Returns the preference for a media type. The most specific range applies (RFC 9110, 12.5.1).
-fn preference(accept: &str, kind: &str, subtype: &str) -> Preference {
-    let ranges = accept.split(',').filter_map(|range| {
-        let mut parts = range.split(';').map(str::trim);
-        let (range_kind, range_subtype) = parts.next()?.split_once('/')?;
-        let specificity = match (range_kind, range_subtype) {
-            ("*", "*") => 0,
-            (name, "*") if name.eq_ignore_ascii_case(kind) => 1,
-            (name, sub) if name.eq_ignore_ascii_case(kind) && sub.eq_ignore_ascii_case(subtype) => {
-                2
-            }
-            _ => return None,
-        };
-        let weight = parts.find_map(|part| {
-            let (name, value) = part.split_once('=')?;
-            name.trim().eq_ignore_ascii_case("q").then(|| thousandths(value.trim()))
-        });
-        Some((specificity, weight.unwrap_or(1000)))
-    });
-    ranges.max().map_or((0, 0), |(specificity, weight)| (weight, specificity))
+fn preference(accept: &[u8], kind: &str, subtype: &str) -> Preference {
+    let matches = weighted::parse(accept)
+        .filter_map(|range| Some((specificity(range.name(), kind, subtype)?, range.weight)));
+    matches.max().map_or((0, 0), |(specificity, weight)| (weight, specificity))
 }
 
-/// Parses a weight such as `0.8`. An invalid weight counts as the default of 1.
-fn thousandths(weight: &str) -> u16 {
-    match weight.split_once('.').unwrap_or((weight, "")) {
-        ("0", decimals) => {
-            format!("{decimals:0<3}").get(..3).and_then(|it| it.parse().ok()).unwrap_or(1000)
-        }
-        _ => 1000,
+/// Returns how many parts of a media type a range names, or `None` if the range doesn't match it.
+fn specificity(range: &[u8], kind: &str, subtype: &str) -> Option<u8> {
+    let (range_kind, range_subtype) = split_once(range, b'/');
+    match (range_kind, range_subtype?) {
+        (b"*", b"*") => Some(0),
+        _ if !range_kind.eq_ignore_ascii_case(kind.as_bytes()) => None,
+        (_, b"*") => Some(1),
+        (_, name) => name.eq_ignore_ascii_case(subtype.as_bytes()).then_some(2),
     }
 }
 

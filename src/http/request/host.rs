@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use crate::header_fields::list;
 use crate::http::rules::Rules;
 
 /// Maximum length of a DNS name.
@@ -45,8 +46,7 @@ pub(crate) fn normalize(host: &[u8]) -> Vec<u8> {
 /// Returns the first entry of a forwarded header, in lower case. That entry describes the client's
 /// request, and each proxy appends an entry of its own.
 pub(super) fn first_entry(forwarded: &[u8]) -> Vec<u8> {
-    let first = forwarded.split(|&byte| byte == b',').next().unwrap_or_default();
-    first.trim_ascii().to_ascii_lowercase()
+    list::first_value(forwarded).to_ascii_lowercase()
 }
 
 #[cfg(test)]

@@ -10,16 +10,6 @@ pub enum Framing {
     UntilClose,
 }
 
-/// Splits a header value at commas.
-pub fn members(line: &[u8]) -> impl Iterator<Item = &[u8]> {
-    line.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
-}
-
-/// Returns whether a comma-separated header value contains `word`.
-pub fn has(line: &[u8], word: &str) -> bool {
-    members(line).any(|member| member.eq_ignore_ascii_case(word.as_bytes()))
-}
-
 /// Parses digits only, rejecting signs, whitespace and prefixes.
 pub fn number(digits: &[u8], radix: u32) -> Option<u64> {
     let add = |sum: u64, digit: &u8| {

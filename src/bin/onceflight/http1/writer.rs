@@ -16,11 +16,12 @@ use http::uri::PathAndQuery;
 use http::{Extensions, HeaderMap, HeaderName, StatusCode, Version, request, response};
 use http_body::{Body, Frame};
 use hyper::ext::ReasonPhrase;
+use onceflight::header_fields::list;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::header_case::HeaderCase;
 use super::parse::{RequestInfo, has_no_body};
-use super::syntax::{Framing, has, members, number};
+use super::syntax::{Framing, number};
 use crate::net::{BoxError, Stream};
 
 /// Data up to this size is copied into the write buffer.
@@ -174,10 +175,10 @@ impl Writer {
                     self.framing_line(framing.take(), header_case);
                     continue;
                 }
-                CONNECTION => present.close |= has(value.as_bytes(), "close"),
+                CONNECTION => present.close |= list::contains(value.as_bytes(), "close"),
                 DATE => present.date = true,
                 TRAILER if has_trailers => {
-                    let names = members(value.as_bytes()).flat_map(HeaderName::from_bytes);
+                    let names = list::members(value.as_bytes()).flat_map(HeaderName::from_bytes);
                     self.trailers.extend(names.filter(|name| !FORBIDDEN_TRAILERS.contains(name)));
                 }
                 _ => {}

@@ -2,7 +2,7 @@
 
 use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, UPGRADE, VIA};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Version};
-use onceflight::layers::internal::list;
+use onceflight::header_fields::list;
 
 use crate::server::Client;
 
@@ -25,10 +25,10 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     if !headers.keys().any(is_hop_by_hop) {
         return;
     }
-    let named = list(headers, &CONNECTION);
+    let named: Vec<_> = list::of(headers, &CONNECTION).collect();
     // Removing `Host` or `Content-Length` would change the meaning of the request.
     let is_named = |name: &HeaderName| {
-        named.iter().any(|it| it.eq_ignore_ascii_case(name.as_str()))
+        named.iter().any(|member| member.eq_ignore_ascii_case(name.as_ref()))
             && ![HOST, CONTENT_LENGTH].contains(name)
     };
     let others = headers.iter().filter(|(name, _)| !is_hop_by_hop(name) && !is_named(name));
@@ -61,8 +61,7 @@ pub fn upgrade_of<B>(request: &Request<B>) -> Option<HeaderValue> {
     let protocol = headers.get(UPGRADE)?;
     // HTTP/1.0 has no 101 (RFC 9110, 7.8).
     let can_switch = request.method() == Method::GET && request.version() == Version::HTTP_11;
-    let requests_upgrade =
-        list(headers, &CONNECTION).iter().any(|it| it.eq_ignore_ascii_case("upgrade"));
+    let requests_upgrade = list::has(headers, &CONNECTION, "upgrade");
     let is_http2 = protocol.as_bytes().eq_ignore_ascii_case(b"h2c");
     (can_switch && key_of(headers).is_none() && requests_upgrade && !is_http2)
         .then(|| protocol.clone())
@@ -88,9 +87,9 @@ pub fn join_cookies(headers: &mut HeaderMap) {
 
 /// Returns whether credentials or a challenge use a scheme that authenticates the whole connection.
 pub fn authenticates_connection(headers: &HeaderMap, name: &HeaderName) -> bool {
-    list(headers, name).iter().any(|member| {
-        let scheme = member.split(' ').next().unwrap_or_default();
-        ["ntlm", "negotiate"].iter().any(|known| scheme.eq_ignore_ascii_case(known))
+    list::of(headers, name).any(|member| {
+        let scheme = member.split(|&byte| byte == b' ').next().unwrap_or_default();
+        ["ntlm", "negotiate"].iter().any(|known| scheme.eq_ignore_ascii_case(known.as_bytes()))
     })
 }
 
@@ -114,12 +113,12 @@ pub fn is_https(headers: &HeaderMap, client: &Client) -> bool {
 /// a request that arrived over cleartext HTTP/2.
 fn has_forwarded_proto_https(headers: &HeaderMap) -> bool {
     let scheme = first_hop(headers, &FORWARDED_PROTO);
-    scheme.is_some_and(|scheme| scheme.trim().eq_ignore_ascii_case("https"))
+    scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"))
 }
 
 /// Returns the member of a forwarding header that the proxy nearest to the client has added.
 fn first_hop<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
-    headers.get(name)?.to_str().ok()?.split(',').next()
+    str::from_utf8(list::first_value(headers.get(name)?.as_bytes())).ok()
 }
 
 /// Selects the forwarding headers that are sent to the backend.

@@ -1,56 +1,38 @@
-//! Parses the weighted lists of `Accept`, `Accept-Language` and `Accept-Encoding`.
+//! Compares the preferences in `Accept`, `Accept-Language` and `Accept-Encoding`.
 
 use std::cmp::Reverse;
 
+use crate::header_fields::weighted::{self, Weighted};
+
 /// Returns the members with a nonzero weight, most preferred first and without their weights.
 pub(crate) fn ranked(list: &[u8]) -> Vec<&[u8]> {
-    let mut members: Vec<_> = weighted(list).filter(|(_, weight)| *weight > 0).collect();
-    members.sort_by_key(|(_, weight)| Reverse(*weight));
-    members.into_iter().map(|(member, _)| member).collect()
+    let mut members: Vec<_> = acceptable(list).collect();
+    members.sort_by_key(|member| Reverse(member.weight));
+    members.into_iter().map(|member| member.value).collect()
 }
 
 /// Returns the first member of [`ranked`], or an empty slice.
 pub(crate) fn preferred(list: &[u8]) -> &[u8] {
-    let members = weighted(list).filter(|(_, weight)| *weight > 0);
-    members.min_by_key(|(_, weight)| Reverse(*weight)).map_or(&[], |(member, _)| member)
+    acceptable(list).min_by_key(|member| Reverse(member.weight)).map_or(&[], |member| member.value)
 }
 
 /// Returns whether a list contains `wanted` with a nonzero weight.
 pub(crate) fn contains(list: &[u8], wanted: &[u8]) -> bool {
-    weighted(list).any(|(member, weight)| weight > 0 && member.eq_ignore_ascii_case(wanted))
+    acceptable(list).any(|member| member.value.eq_ignore_ascii_case(wanted))
 }
 
 /// Returns whether a list accepts this language, ignoring regions.
 pub(crate) fn accepts_language(list: &[u8], language: &[u8]) -> bool {
     let language = without_region(language);
-    weighted(list)
-        .any(|(it, weight)| weight > 0 && without_region(it).eq_ignore_ascii_case(language))
+    acceptable(list).any(|member| without_region(member.value).eq_ignore_ascii_case(language))
 }
 
 fn without_region(language: &[u8]) -> &[u8] {
     language.split(|byte| *byte == b'-').next().unwrap_or_default().trim_ascii()
 }
 
-/// Returns each member with its weight in thousandths. An invalid weight remains part of its
-/// member.
-fn weighted(list: &[u8]) -> impl Iterator<Item = (&[u8], u32)> {
-    let members = list.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
-    members.filter(|member| !member.is_empty()).map(|member| {
-        let weighted = member.iter().rposition(|byte| *byte == b';').and_then(|at| {
-            Some((member[..at].trim_ascii(), weight(member[at + 1..].trim_ascii())?))
-        });
-        weighted.unwrap_or((member, 1000))
-    })
-}
-
-fn weight(parameter: &[u8]) -> Option<u32> {
-    let (whole, fraction) = match parameter {
-        [b'q' | b'Q', b'=', whole] => (whole, &[][..]),
-        [b'q' | b'Q', b'=', whole, b'.', fraction @ ..] => (whole, fraction),
-        _ => return None,
-    };
-    let mut digits = [whole].into_iter().chain(fraction).chain(b"000").take(4);
-    digits.try_fold(0, |sum, digit| Some(sum * 10 + char::from(*digit).to_digit(10)?))
+fn acceptable(list: &[u8]) -> impl Iterator<Item = Weighted<'_>> {
+    weighted::parse(list).filter(|member| member.weight > 0)
 }
 
 #[cfg(test)]

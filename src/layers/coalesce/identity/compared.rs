@@ -10,8 +10,9 @@ use ::http::request::Parts;
 use super::Identity;
 use super::accept;
 use super::aspects::Aspects;
-use super::relevance::{self, Relevance};
+use super::relevance::Relevance;
 use crate::fingerprint::{Fingerprint, RequestKey};
+use crate::header_fields::cookie;
 use crate::layers::original_uri;
 
 pub(crate) struct ComparableRequest {
@@ -144,10 +145,10 @@ impl ComparableRequest {
             }
         }
         let mut cookies = Vec::new();
-        for cookie in relevance::cookies(&request.headers) {
-            match relevance_of(identity.of_cookie(relevance::name(cookie), is_public)) {
-                Relevance::Always => cookies.extend(cookie.iter().chain(b";")),
-                Relevance::As(aspect) => details.add(aspect, [cookie]),
+        for cookie in cookie::of(&request.headers) {
+            match relevance_of(identity.of_cookie(cookie.name, is_public)) {
+                Relevance::Always => cookies.extend(cookie.text.iter().chain(b";")),
+                Relevance::As(aspect) => details.add(aspect, [cookie.text]),
                 Relevance::Never => {}
             }
         }

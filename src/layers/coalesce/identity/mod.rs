@@ -22,6 +22,7 @@ pub(crate) use compared::{ComparableRequest, FetchKey, Resource, Visitor};
 
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
+use crate::header_fields::cookie;
 use crate::http::request::cookies::is_analytics;
 use crate::layers::original_uri;
 use paths::Paths;
@@ -181,9 +182,8 @@ impl Identity {
 
     /// Returns the request's cookies that are always compared, as one header line.
     pub fn counted_cookies(&self, headers: &HeaderMap) -> Vec<u8> {
-        let counted =
-            relevance::cookies(headers).filter(|it| self.counts_cookie(relevance::name(it)));
-        counted.collect::<Vec<_>>().join(&b"; "[..])
+        let counted = cookie::of(headers).filter(|cookie| self.counts_cookie(cookie.name));
+        counted.map(|cookie| cookie.text).collect::<Vec<_>>().join(&b"; "[..])
     }
 
     /// Returns whether cookies with this name are always compared.
@@ -259,11 +259,9 @@ impl Identity {
     pub fn counted<'r>(&self, request: &'r Parts) -> Vec<(&'static str, &'r [u8], &'r [u8])> {
         let uri = original_uri(&request.uri, &request.extensions);
         let is_public = self.is_public(uri);
-        let cookies = relevance::cookies(&request.headers)
-            .filter(|cookie| {
-                self.of_cookie(relevance::name(cookie), is_public) == Relevance::Always
-            })
-            .map(|cookie| ("cookie", relevance::name(cookie), cookie));
+        let cookies = cookie::of(&request.headers)
+            .filter(|cookie| self.of_cookie(cookie.name, is_public) == Relevance::Always)
+            .map(|cookie| ("cookie", cookie.name, cookie.text));
         let parameters = uri.query().into_iter().flat_map(|query| query.split('&'));
         let parameters = parameters
             .filter(|parameter| self.of_parameter(parameter) == Relevance::Always)

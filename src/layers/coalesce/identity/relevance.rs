@@ -1,8 +1,8 @@
 //! Decides by name whether a header, cookie or parameter is compared. A part with an unknown name
 //! is always compared.
 
-use ::http::header::{ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE, COOKIE};
-use ::http::{HeaderMap, HeaderName};
+use ::http::HeaderName;
+use ::http::header::{ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE};
 
 use super::Identity;
 use super::aspects::Aspects;
@@ -152,18 +152,6 @@ const ALWAYS_COMPARED: [&str; 7] =
 pub(super) fn is_always_compared(name: &HeaderName) -> bool {
     let name = name.as_str();
     ALWAYS_COMPARED.contains(&name) || name.starts_with("accept") || name.starts_with("if-")
-}
-
-/// Returns a request's cookies as `name=value`.
-pub(crate) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
-    let lines = headers.get_all(COOKIE).into_iter();
-    let all = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    all.map(<[u8]>::trim_ascii).filter(|cookie| !cookie.is_empty())
-}
-
-/// Returns the name of a cookie, which may have attributes.
-pub(crate) fn name(cookie: &[u8]) -> &[u8] {
-    cookie.split(|byte| matches!(byte, b'=' | b';')).next().unwrap_or_default().trim_ascii()
 }
 
 #[cfg(test)]

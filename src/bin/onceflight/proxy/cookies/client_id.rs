@@ -35,8 +35,9 @@ use std::time::{Duration, SystemTime};
 use http::header::COOKIE;
 use http::{HeaderMap, HeaderValue};
 use onceflight::Fingerprint;
+use onceflight::header_fields::cookie::{self, Cookie};
 
-use super::{CallerCookies, NO_SESSION, Session, pair, pairs, parts};
+use super::{CallerCookies, NO_SESSION, Session, pairs};
 
 /// The name of the client-ID cookie. The value of `--caller-cookie` is appended to this name,
 /// because several proxies on one host may be configured with different login cookies.
@@ -87,12 +88,17 @@ impl ClientId {
     /// Removes all client-ID cookies from a request, and returns them.
     pub fn take(headers: &mut HeaderMap) -> Option<HeaderValue> {
         let cookies = headers.get(COOKIE)?;
-        let all = parts(cookies).map(<[u8]>::trim_ascii);
-        let is_id_cookie = |it: &&[u8]| is_id_cookie(pair(it).0);
-        all.clone().find(is_id_cookie)?;
-        let (id_cookies, others): (Vec<_>, Vec<_>) = all.partition(is_id_cookie);
-        let id_cookies = HeaderValue::from_bytes(&id_cookies.join(&b"; "[..])).ok();
-        match HeaderValue::from_bytes(&others.join(&b"; "[..])) {
+        // Empty pairs are kept, because the rest of the line may be part of a record's name.
+        let all = cookie::parse_with_empty(cookies.as_bytes());
+        let is_id = |cookie: &Cookie<'_>| is_id_cookie(cookie.name);
+        all.clone().find(is_id)?;
+        let to_line = |cookies: Vec<Cookie<'_>>| {
+            let pairs: Vec<_> = cookies.iter().map(|cookie| cookie.text).collect();
+            HeaderValue::from_bytes(&pairs.join(&b"; "[..]))
+        };
+        let (id_cookies, others) = all.partition(is_id);
+        let id_cookies = to_line(id_cookies).ok();
+        match to_line(others) {
             Ok(others) if !others.is_empty() => headers.insert(COOKIE, others),
             _ => headers.remove(COOKIE),
         };

@@ -20,24 +20,25 @@
 
 use std::time::SystemTime;
 
-use http::header::{CACHE_CONTROL, LOCATION, SET_COOKIE};
+use http::header::{LOCATION, SET_COOKIE};
 use http::{HeaderMap, HeaderValue};
-use onceflight::layers::internal::list;
+use onceflight::header_fields::cookie::{Cookie, SetCookie};
+use onceflight::header_fields::{CacheControl, lines};
 use onceflight::{Fingerprint, Role};
 
 use super::client_id::{
     BACKUP_PREFIX, COOKIE_NAME, ClientId, EARLIER_OWNER_TTL, MAX_AGE, MAX_EARLIER, Owner, backups,
     now, prefix,
 };
-use super::{CallerCookies, NO_SESSION, SeenRequest, Session, is_named, pair, pairs, parts};
+use super::{CallerCookies, NO_SESSION, SeenRequest, Session, is_named, pairs};
 
 struct SessionChange<'r> {
     seen: &'r SeenRequest,
     before: Session,
     after: Session,
     /// The first `Set-Cookie` that sets a session cookie, and the first that clears one.
-    set: Option<&'r HeaderValue>,
-    cleared: Option<&'r HeaderValue>,
+    set: Option<SetCookie<'r>>,
+    cleared: Option<SetCookie<'r>>,
     is_login: bool,
     /// The client's current ID.
     client_id: Option<ClientId>,
@@ -94,8 +95,8 @@ impl CallerCookies {
         let before = self.session(&cookies);
         let mut set = None;
         let mut cleared = None;
-        for line in response.get_all(SET_COOKIE) {
-            let (name, value) = pair(parts(line).next().unwrap_or_default());
+        for line in lines(response, &SET_COOKIE).map(SetCookie::parse) {
+            let Cookie { name, value, .. } = line.cookie;
             let at = cookies.iter().position(|(existing, _)| *existing == name);
             let old = at.map(|at| cookies.remove(at));
             let of_session = self.is_session_cookie(name).then_some(line);
@@ -161,22 +162,22 @@ impl CallerCookies {
         let own = ["httponly", "path", "domain", "expires", "max-age"];
         let own = if self.caller_cookie.is_some() { &own[..1] } else { &own[..] };
         let mut cookie = cookie.into_bytes();
-        for part in parts(site).skip(1) {
-            let (name, value) = pair(part);
-            if name.eq_ignore_ascii_case(b"samesite") && value.eq_ignore_ascii_case(b"strict") {
+        for attribute in site.attributes() {
+            if attribute.is_attribute("samesite") && attribute.value.eq_ignore_ascii_case(b"strict")
+            {
                 // `Strict` is relaxed to `Lax`, because the browser must also send the cookie when
                 // a user returns from another site, such as a payment provider.
                 cookie.extend_from_slice(b"; SameSite=Lax");
-            } else if !own.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes())) {
-                cookie.push(b';');
-                cookie.extend_from_slice(part);
+            } else if !own.iter().any(|name| attribute.is_attribute(name)) {
+                cookie.extend_from_slice(b"; ");
+                cookie.extend_from_slice(attribute.text);
             }
         }
-        let has = |name| parts(site).skip(1).any(|part| pair(part).0.eq_ignore_ascii_case(name));
-        if !has(b"samesite") {
+        let has = |name| site.attributes().any(|attribute| attribute.is_attribute(name));
+        if !has("samesite") {
             cookie.extend_from_slice(b"; SameSite=Lax");
         }
-        if change.seen.is_https && !has(b"secure") {
+        if change.seen.is_https && !has("secure") {
             cookie.extend_from_slice(b"; Secure");
         }
         HeaderValue::from_bytes(&cookie).ok()
@@ -230,33 +231,16 @@ fn backup_cookie(name: &[u8], text: &str, seen: &SeenRequest) -> Option<HeaderVa
 
 /// Returns whether a shared cache may store this response, including its cookies.
 fn is_cacheable(response: &HeaderMap) -> bool {
-    let directives = list(response, &CACHE_CONTROL);
-    let has = |names: &[&str]| {
-        let mut all = directives.iter().map(|it| it.split_once('=').unwrap_or((it, "")));
-        all.any(|(name, value)| names.contains(&name.trim()) && value.trim() != "0")
-    };
-    has(&["public", "s-maxage", "max-age"]) && !has(&["private", "no-store", "no-cache"])
+    let directives = CacheControl::of(response);
+    let has_lifetime =
+        directives.max_age.max(directives.s_maxage).is_some_and(|seconds| seconds > 0);
+    let is_forbidden = directives.private || directives.no_store || directives.no_cache;
+    (directives.public || has_lifetime) && !is_forbidden
 }
 
-/// Returns whether a `Set-Cookie` deletes its cookie.
-fn clears(set: &HeaderValue) -> bool {
-    let mut parts = parts(set).map(pair);
-    let is_empty = parts.next().is_none_or(|(_, value)| [&b""[..], b"\"\""].contains(&value));
-    let mut max_age = None;
-    let mut expires = None;
-    for (name, value) in parts {
-        let value = str::from_utf8(value).unwrap_or_default();
-        if name.eq_ignore_ascii_case(b"max-age") {
-            max_age = value.parse::<i64>().ok();
-        } else if name.eq_ignore_ascii_case(b"expires") {
-            expires = httpdate::parse_http_date(&value.replace('-', " ")).ok();
-        }
-    }
-    let is_expired = match max_age {
-        Some(seconds) => seconds <= 0,
-        None => expires.is_some_and(|at| at <= SystemTime::now()),
-    };
-    is_empty || is_expired
+/// Returns whether a `Set-Cookie` deletes or empties its cookie.
+fn clears(set: SetCookie<'_>) -> bool {
+    matches!(set.cookie.value, b"" | b"\"\"") || set.is_expired(SystemTime::now())
 }
 
 #[cfg(test)]
@@ -281,6 +265,25 @@ mod tests {
         assert_eq!(callers.owner(Session([20; 16]), None).earlier, latest);
     }
 
+    /// The names of stored records depend on these bytes.
+    #[test]
+    fn session_hashes_trimmed_and_sorted_pairs() {
+        let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
+        let callers = CallerCookies::new(&ProxyOptions::parse(&[]).unwrap(), [0; 16], &store);
+        let line = HeaderValue::from_static("b = 1 ;; bare; =x; _ga; _gid =1; a=\"1;2\"; b=1");
+        let expected = Fingerprint::keyed(&[0; 16], ["value", "2\"=;=x;a=\"1;b=1;b=1;bare="]);
+        assert_eq!(callers.session(&pairs(Some(&line))), Session(*expected.as_bytes()));
+    }
+
+    #[test]
+    fn cache_directives_have_no_case() {
+        for (directives, expected) in [("Public", true), ("max-age=9, Private", false)] {
+            let value = HeaderValue::from_static(directives);
+            let response = HeaderMap::from_iter([(http::header::CACHE_CONTROL, value)]);
+            assert_eq!(is_cacheable(&response), expected, "{directives}");
+        }
+    }
+
     #[test]
     fn empty_or_expired_cookie_counts_as_cleared() {
         for (set, is_cleared) in [
@@ -291,7 +294,7 @@ mod tests {
             ("sid=deleted; max-age=0", true),
             ("sid=deleted; expires=Thu, 01-Jan-1970 00:00:00 GMT", true),
         ] {
-            assert_eq!(clears(&HeaderValue::from_static(set)), is_cleared, "{set}");
+            assert_eq!(clears(SetCookie::parse(set.as_bytes())), is_cleared, "{set}");
         }
     }
 }

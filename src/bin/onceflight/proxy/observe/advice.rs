@@ -15,14 +15,15 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use http::header::{
-    ACCEPT, ACCEPT_LANGUAGE, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, HOST, LOCATION,
-    SET_COOKIE,
+    ACCEPT, ACCEPT_LANGUAGE, CONTENT_ENCODING, CONTENT_TYPE, HOST, LOCATION, SET_COOKIE,
 };
 use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode, response};
 use http_body::{Body as _, Frame, SizeHint};
+use onceflight::header_fields::cookie::SetCookie;
+use onceflight::header_fields::{CacheControl, essence, list};
 use onceflight::layers::Identity;
-use onceflight::layers::internal::{is_endless, list};
+use onceflight::layers::internal::is_endless;
 use parking_lot::Mutex;
 
 use super::words::{MAX_PAGE_LEN, WordPosition, Words};
@@ -178,8 +179,8 @@ impl Advice {
         let parts =
             counted.map(|(kind, name, value)| (named(kind, name), self.hasher.hash_one(value)));
         let first = |name| {
-            let list = request.headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
-            list.split(|byte| b",;".contains(byte)).next()
+            let line = request.headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
+            list::members(line).next().map(essence)
         };
         let preferences = self.hasher.hash_one([HOST, ACCEPT, ACCEPT_LANGUAGE].map(first));
         let visitor = Arc::new(Visitor { preferences, parts: parts.collect() });
@@ -286,9 +287,7 @@ impl Visit {
         response: &response::Parts,
     ) -> Option<PageBuffer> {
         let headers = &response.headers;
-        let is_private = list(headers, &CACHE_CONTROL)
-            .iter()
-            .any(|it| it.to_ascii_lowercase().starts_with("private"));
+        let is_private = CacheControl::of(headers).private;
         // A login cookie is set in response to a form submission, or in a redirect when the user
         // returns from another site.
         let may_log_in = !request.method.is_safe() || headers.contains_key(LOCATION);
@@ -299,8 +298,7 @@ impl Visit {
 
         let mut findings = self.advice.findings.lock();
         for set in headers.get_all(SET_COOKIE).iter().filter(|_| may_log_in) {
-            let name = set.as_bytes().split(|byte| *byte == b'=').next().unwrap_or_default();
-            let name = Name::new(Kind::Cookie, name.trim_ascii());
+            let name = Name::new(Kind::Cookie, SetCookie::parse(set.as_bytes()).cookie.name);
             findings.require_comparison(&name, "it may be a login cookie");
         }
         for (name, _) in self.visitor.parts.iter().filter(|_| is_private) {
