@@ -14,11 +14,13 @@ static int is_replayed(uint64_t max_response_len, size_t len)
     onceflight_response *stored = NULL, *reply = NULL;
     onceflight_lead lead = lead_of(table, "key");
     uint8_t *body = (uint8_t *)calloc(1, len);
+    onceflight_http_request request = ONCEFLIGHT_HTTP_REQUEST_INIT;
     int replayed;
+    request.method = "POST";
     REQUIRE(body != NULL && onceflight_http_new(NULL, &http) == ONCEFLIGHT_OK);
-    EXPECT(ONCEFLIGHT_OK, onceflight_http_settle(table, lead, http, ONCEFLIGHT_HTTP_USUAL, 201, NULL, 0, body, len));
+    EXPECT(ONCEFLIGHT_OK, onceflight_http_settle_for(table, lead, http, &request, ONCEFLIGHT_HTTP_USUAL, 201, NULL, 0, body, len));
     EXPECT(ONCEFLIGHT_REPLAYED, onceflight_begin(table, BYTES("key"), 0, &lead, &stored));
-    CHECK(onceflight_http_replay(http, "POST", stored, &reply) >= 0);
+    CHECK(onceflight_http_replay_for(http, &request, stored, &reply) >= 0);
     replayed = onceflight_response_len(reply) > len;
     CHECK(replayed ? onceflight_response_status(reply) == 201 : onceflight_response_status(reply) >= 400);
     onceflight_response_free(reply);

@@ -247,7 +247,7 @@ static void out_of_range_limits_are_rejected(void)
     REJECTED(timeout_ms, 0);
     REJECTED(max_response_len, (UINT64_C(1) << 31) + 1);
     REJECTED(max_bytes, 1); /* This is below the limit of a single session. */
-    REJECTED(struct_size, offsetof(onceflight_session_limits, refuse_when_full) - 1); /* This is smaller than in the first release. */
+    REJECTED(struct_size, offsetof(onceflight_session_limits, refuse_when_full));
     REJECTED(struct_size, 0);
 #undef REJECTED
     memset(&larger, 0, sizeof larger);

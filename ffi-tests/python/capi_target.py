@@ -2,7 +2,7 @@
 
 import contextlib
 import json
-from ctypes import addressof, byref, c_char, c_char_p, c_size_t, c_uint32, c_uint64, c_void_p, sizeof
+from ctypes import addressof, byref, c_char, c_size_t, c_uint64, c_void_p, sizeof
 
 import wsgi_target
 
@@ -27,25 +27,6 @@ TABLE_OPTIONS = {
     "store_timeout_ms": "store_timeout_ms",
 }
 WAIT_MS = config.get("wait_ms", 0 if config.get("created_then_ok") else 30_000)
-
-
-class Options(capi.HttpOptions):
-    _fields_ = (
-        *((name, c_char_p) for name in ("aliases", "login_pages")),
-        *((name, c_uint32) for name in ("replay_all", "old_names")),
-        *((name, c_char_p) for name in ("page", "ignore_fields")),
-    )
-
-
-class Request(capi.HttpRequest):
-    _fields_ = (
-        ("origin", c_char_p),
-        ("origin_len", c_size_t),
-        ("is_from_proxy", c_uint64),
-        ("is_verified", c_uint64),
-        ("headers", c_char_p),
-        ("headers_len", c_size_t),
-    )
 
 
 class Name(capi.HttpName):
@@ -93,7 +74,7 @@ def open_table():
 def make_rules():
     texts = {name: "\n".join(config.get(name, ())).encode() for name in ("ignore_fields", "strip")}
     texts["docs"] = config.get("docs", "").encode() or None
-    options = Options(sizeof(Options), **texts)
+    options = capi.HttpOptions(sizeof(capi.HttpOptions), **texts)
     options.max_request = config.get("max_request", capi.DEFAULT)
     options.retry_after_ms = config.get("retry_after_ms", capi.DEFAULT)
     options.strict_keys = config.get("strict", False)
@@ -127,7 +108,7 @@ def describe(environ, body):
         texts["payload"] = json.dumps(json.loads(body)[config["payload_field"]])
     method = environ["REQUEST_METHOD"].encode()
     fields = {name: text.encode("latin-1") for name, text in texts.items() if text is not None}
-    request = Request(sizeof(Request), method, body_len=len(body))
+    request = capi.HttpRequest(sizeof(capi.HttpRequest), method, body_len=len(body))
     request.scheme, request.path_is_decoded, request.is_from_proxy = b"http", 1, "HTTP_ONCEFLIGHT_ATTEMPT" in environ
     # ctypes keeps a field's bytes alive under the field's index, and the indices of a subclass start at 0 again.
     # Setting a field of the subclass can therefore free the bytes of an inherited field.
@@ -157,7 +138,7 @@ def settle(lead, request, status, headers, body):
     native = capi.HttpAnswer(sizeof(capi.HttpAnswer), status, 0, head, len(head), body, len(body))
     native.keep = KEEPS.get(config.get("keep", {}).get(str(status)), USUAL)
     native.signs = AT_MOST_ONCE if config.get("at_most_once") else 0
-    verdict = capi.HttpWholeVerdict(sizeof(capi.HttpWholeVerdict))
+    verdict = capi.HttpVerdict(sizeof(capi.HttpVerdict))
     api.http_settle_answer(table, lead, rules, byref(request), byref(native), byref(verdict))
     return verdict.told.decode()
 

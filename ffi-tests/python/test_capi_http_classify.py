@@ -59,7 +59,7 @@ class Stored(unittest.TestCase):
             for trailers, keep in (b"grpc-status: 0", KEEP), (b"grpc-status: 13\r\n", MAY_HAVE_HAPPENED):
                 native = HttpAnswer(sizeof(HttpAnswer), 200, trailers=trailers, trailers_len=len(trailers))
                 verdict = HttpVerdict(sizeof(HttpVerdict))
-                self.assertEqual(api.http_judge_answer(http.pointer, None, byref(native), byref(verdict)), OK)
+                self.assertEqual(api.http_judge_answer(http.pointer, byref(REQUEST), byref(native), byref(verdict)), OK)
                 replayed = replay(http, *read(verdict.record))
                 api.response_free(verdict.record)
                 self.assertEqual((verdict.keep, replayed.headers[0][0]), (keep, "onceflight-trailer-grpc-status"))

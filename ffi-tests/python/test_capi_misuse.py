@@ -146,7 +146,7 @@ class Sizes(unittest.TestCase):
                 self.assertIn(api.checkpoint(t, held, b"x", length), (E_TOO_LARGE, E_INVALID), length)
             self.assertEqual(complete(t, held, b"x" * 1000), OK)  # a refusal leaves the lead live
 
-    def test_a_struct_smaller_than_the_first_release_s(self):
+    def test_a_struct_that_is_too_small_is_rejected(self):
         lead, response = c_uint64(), c_void_p()
         with a_table() as t, a_queue() as q:
             for size in (0, 1, 8):

@@ -103,15 +103,6 @@ class Plain(unittest.TestCase):
         self.assertEqual(api.options_set(options, None, 5), E_NULL)
         api.options_free(options)
 
-    def test_struct_size_may_omit_trailing_padding(self):
-        with a_table() as t:
-            size = Request.flags.offset + Request.flags.size
-            request = Request(size, b"k", 1, None, 0, 0, DEFAULT, DEFAULT)
-            lead, response = ctypes.c_uint64(), ctypes.c_void_p()
-            self.assertEqual(api.begin_request(t, request, lead, response), LEAD)
-            request.struct_size -= 1
-            self.assertEqual(api.begin_request(t, request, lead, response), E_INVALID)
-
 
 if __name__ == "__main__":
     unittest.main()

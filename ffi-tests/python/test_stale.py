@@ -13,7 +13,7 @@ import unittest
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 
-from capi import E_INVALID, E_NULL, LEAD, OK, REPLAYED, a_table, api, read, request
+from capi import DEFAULT, E_INVALID, E_NULL, LEAD, OK, REPLAYED, a_table, api, read, request
 from stores import Sqlite, on_every_store
 from support import PATIENCE, onceflight, python, until, until_waiting
 
@@ -294,20 +294,20 @@ class Pickling(Sqlite, unittest.TestCase):
 
 
 class CAbi(unittest.TestCase):
-    def begin(self, table, old_request):
+    def begin(self, table, raw_request):
         lead, response = ctypes.c_uint64(), ctypes.c_void_p()
-        code = api.begin_request(table, ctypes.byref(old_request), ctypes.byref(lead), ctypes.byref(response))
+        code = api.begin_request(table, ctypes.byref(raw_request), ctypes.byref(lead), ctypes.byref(response))
         api.response_free(response)
         return code, lead.value
 
-    def test_request_from_an_older_header_uses_the_tables_staleness(self):
-        old_request, old = request(b"k", timeout_ms=0), ctypes.c_void_p()
-        old_request.struct_size = type(old_request).stale_for_ms.offset
+    def test_default_request_uses_the_tables_staleness(self):
+        raw_request, old = request(b"k", timeout_ms=0), ctypes.c_void_p()
+        raw_request.stale_for_ms = raw_request.renew_before_ms = DEFAULT
         with a_table(completed_ttl_ms=1000 * LONG, renew_before_ms=1000 * LONG) as table:
-            self.assertEqual(api.complete(table, self.begin(table, old_request)[1], 200, b"old", 3), OK)
-            code, lead = self.begin(table, old_request)
+            self.assertEqual(api.complete(table, self.begin(table, raw_request)[1], 200, b"old", 3), OK)
+            code, lead = self.begin(table, raw_request)
             self.assertEqual((code, api.stale(table, lead, ctypes.byref(old))), (LEAD, OK))
-            self.assertEqual((read(old), self.begin(table, old_request)[0]), ((200, b"old"), REPLAYED))
+            self.assertEqual((read(old), self.begin(table, raw_request)[0]), ((200, b"old"), REPLAYED))
             api.response_free(old)
             self.assertEqual((api.stale(table, lead, None), api.stale(None, lead, ctypes.byref(old))), (E_NULL,) * 2)
 

@@ -29,9 +29,7 @@ pub struct onceflight_lead_info {
 }
 
 // SAFETY: the struct is `repr(C)`, begins with its size, and has only integers and pointers.
-unsafe impl Versioned for onceflight_lead_info {
-    const MIN_SIZE: usize = std::mem::offset_of!(Self, checkpoint) + size_of::<usize>();
-}
+unsafe impl Versioned for onceflight_lead_info {}
 
 /// Returns the fence, the attempt number and the checkpoint of an unsettled lead.
 #[unsafe(no_mangle)]

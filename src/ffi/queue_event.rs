@@ -22,6 +22,4 @@ pub struct onceflight_event {
 }
 
 // SAFETY: the struct is `repr(C)`, begins with its size, and has only integers and pointers.
-unsafe impl Versioned for onceflight_event {
-    const MIN_SIZE: usize = std::mem::offset_of!(Self, response) + size_of::<usize>();
-}
+unsafe impl Versioned for onceflight_event {}

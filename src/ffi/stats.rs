@@ -42,9 +42,7 @@ pub struct onceflight_stats {
 }
 
 // SAFETY: the struct is `repr(C)`, begins with its size, and has only integers.
-unsafe impl Versioned for onceflight_stats {
-    const MIN_SIZE: usize = std::mem::offset_of!(Self, completed_bytes) + size_of::<u64>();
-}
+unsafe impl Versioned for onceflight_stats {}
 
 /// Returns the counters since the table was created, and its current gauges.
 ///

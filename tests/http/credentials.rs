@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use http::{Method, Request, Response};
+use http::{Request, Response, StatusCode};
 use onceflight::IdempotencyTable;
 use onceflight::http::{Builder, Idempotency};
 use onceflight::idempotency::Begin;
@@ -79,6 +79,26 @@ fn authorization_is_compared_if_it_is_not_the_principal() {
 }
 
 #[test]
+fn record_for_a_manual_completion_is_replayed_only_to_its_guest() {
+    let server = server(Idempotency::builder());
+    let by = |cookie| order_with("order-7", "cookie", cookie);
+    let keyed = server.identify(&by("sid=ada")).unwrap().unwrap();
+    store(&server, &by("sid=ada"), server.keep(&keyed, &response_with(201)).data());
+    let outcomes = ["sid=bob", "sid=ada"].map(|cookie| send(&server, by(cookie)));
+    assert_eq!(outcomes, ["carried-out", "replayed"]);
+}
+
+#[test]
+fn response_without_its_body_is_not_executed_again() {
+    let server = server(Idempotency::builder());
+    let request = order_with("order-7", "cookie", "sid=ada");
+    let keyed = server.identify(&request).unwrap().unwrap();
+    let Begin::Lead(lead) = server.begin(&keyed).unwrap() else { panic!("the key is in use") };
+    server.settle_unkept(&keyed, lead, StatusCode::CREATED).unwrap();
+    assert_eq!(send(&server, request), "response-not-kept");
+}
+
+#[test]
 fn principal_makes_other_credentials_irrelevant() {
     let server = server(Idempotency::builder());
     let outcomes = ["1", "2"].map(|token| {
@@ -93,8 +113,6 @@ fn principal_makes_other_credentials_irrelevant() {
 fn unique_key_is_withheld_where_the_mark_cannot_be_checked() {
     let server = server(Idempotency::builder());
     assert_eq!(send(&server, order_with(KEY, "cookie", "sid=ada")), "executed");
-    let for_bob = stored(&server, &order_with(KEY, "cookie", "sid=bob"));
-    assert_eq!(outcome(&server.replay_to(&Method::POST, &for_bob)), "carried-out");
     let mut with_principal = order(KEY, "Bearer bob");
     with_principal.headers_mut().insert("cookie", "sid=ada".parse().unwrap());
     assert_eq!(send(&server, with_principal), "carried-out");

@@ -37,31 +37,9 @@ pub const ONCEFLIGHT_HTTP_NOT_ACCEPTED: i32 = 1000;
 /// The reply is the original response, marked as a replay. If the original response was not stored,
 /// the reply is a rejection. Free `*response`.
 ///
-/// This function cannot compare cookies and credential headers. If a request may lack a principal,
-/// use onceflight_http_replay_for.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn onceflight_http_replay(
-    http: *const onceflight_http,
-    method: *const c_char,
-    kept: *const onceflight_response,
-    response: *mut *mut onceflight_response,
-) -> i32 {
-    // SAFETY: the caller's pointers are valid during this call.
-    unsafe {
-        with_reply(http, response, |http, out| {
-            let method = self::method(method)?;
-            let kept = borrow(kept).ok_or_else(|| CallFailure::null("kept"))?;
-            let kept = (kept.status(), kept.data());
-            let reply =
-                http.rules.replay(&Recipient::default(), None, None, &parse_method(method), kept);
-            Ok(out.put_reply(&reply, ONCEFLIGHT_OK))
-        })
-    }
-}
-
-/// Like onceflight_http_replay, with the request. Set-Cookie is replayed only if the client has the
-/// same cookies as the client that sent the original request. A request without a principal is
-/// rejected with 409 if its cookies or credential headers differ from those of the original.
+/// Set-Cookie is replayed only if the client has the same cookies as the client that sent the
+/// original request. A request without a principal is rejected with 409 if its cookies or
+/// credential headers differ from those of the original.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_replay_for(
     http: *const onceflight_http,

@@ -35,9 +35,7 @@ pub struct onceflight_session_limits {
 }
 
 // SAFETY: the struct is `repr(C)`, begins with its size, and has only integers.
-unsafe impl Versioned for onceflight_session_limits {
-    const MIN_SIZE: usize = std::mem::offset_of!(Self, refuse_when_full);
-}
+unsafe impl Versioned for onceflight_session_limits {}
 
 pub(super) const DEFAULTS: onceflight_session_limits = onceflight_session_limits {
     struct_size: size_of::<onceflight_session_limits>(),
@@ -54,8 +52,7 @@ pub(super) const DEFAULTS: onceflight_session_limits = onceflight_session_limits
 /// only be turned on.
 ///
 /// Call this function while applying a log entry, so that all replicas change at the same point. If
-/// the table exceeds the new limits, the least recently used sessions are evicted. After the limits
-/// have changed, older releases cannot read the table's snapshots.
+/// the table exceeds the new limits, the least recently used sessions are evicted.
 ///
 /// @retval ONCEFLIGHT_E_INVALID A limit is out of range, or the table has `refuse_when_full` and
 /// already exceeds a new limit. Nothing was changed.
@@ -66,8 +63,7 @@ pub unsafe extern "C" fn onceflight_sessions_set_limits(
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
-        let (mut table, limits) =
-            unsafe { (lock_for_change(sessions)?, read(limits, DEFAULTS, "limits")?) };
+        let (mut table, limits) = unsafe { (lock_for_change(sessions)?, read(limits, "limits")?) };
         let limits = override_limits(table.limits(), &limits)?;
         table.set_limits(limits)?;
         Ok(ONCEFLIGHT_OK)
@@ -80,8 +76,7 @@ pub unsafe extern "C" fn onceflight_sessions_set_limits(
 /// Otherwise incarnations may come from a plain counter.
 ///
 /// If the log was started without that call, call this function only while applying a log entry,
-/// so that all replicas switch at the same point. Releases that lack this function cannot read the
-/// table's snapshots afterwards, so replace those first.
+/// so that all replicas switch at the same point.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_upgrade(sessions: *mut onceflight_sessions) -> i32 {
     entry(|| {

@@ -37,17 +37,6 @@ impl Idempotency {
         response
     }
 
-    /// Like [`replay_to`](Self::replay_to), for a POST.
-    pub fn replay(&self, stored: &StoredResponse) -> Response<Vec<u8>> {
-        self.replay_to(&Method::POST, stored)
-    }
-
-    /// Like [`replay_for`](Self::replay_for), but without the request. The result therefore has no
-    /// `Set-Cookie`, and **the retry's cookies and credential headers aren't checked**.
-    pub fn replay_to(&self, method: &Method, stored: &StoredResponse) -> Response<Vec<u8>> {
-        self.replay_with(None, method, stored)
-    }
-
     /// Returns the stored response for a retry, with `Idempotent-Replayed: true`. It has
     /// `Set-Cookie` only if the retry has the cookies of the first request.
     ///
@@ -59,27 +48,28 @@ impl Idempotency {
         method: &Method,
         stored: &StoredResponse,
     ) -> Response<Vec<u8>> {
-        self.replay_with(Some(&keyed.request), method, stored)
-    }
-
-    fn replay_with(
-        &self,
-        request: Option<&RequestSummary>,
-        method: &Method,
-        stored: &StoredResponse,
-    ) -> Response<Vec<u8>> {
-        let default_recipient = Recipient::default();
-        let to = request.map_or(&default_recipient, |request| &request.recipient);
-        let client = request.and_then(|request| request.client);
-        let credentials = request.and_then(|request| request.credentials.as_ref());
-        let reply =
-            self.rules.replay(to, client, credentials, method, (stored.status(), stored.data()));
+        let RequestSummary { recipient, client, credentials, .. } = &keyed.request;
+        let reply = self.rules.replay(
+            recipient,
+            *client,
+            credentials.as_ref(),
+            method,
+            (stored.status(), stored.data()),
+        );
         let is_unknown = reply.problem == Some(Problem::OutcomeUnknown);
         let mut response = reply.into_response();
         if is_unknown {
             response.extensions_mut().insert(Error::from(ErrorKind::Unknown));
         }
         response
+    }
+
+    /// Decodes a stored response for `onceflight inspect`. An operator can read the whole store, so
+    /// this doesn't check who may read the response. Never send the result to a client.
+    #[doc(hidden)]
+    pub fn inspect(&self, stored: &StoredResponse) -> Response<Vec<u8>> {
+        let record = (stored.status(), stored.data());
+        self.rules.replay(&Recipient::default(), None, None, &Method::POST, record).into_response()
     }
 
     /// Like [`refusal_to`](Self::refusal_to), but without the request. The result is always a

@@ -62,7 +62,7 @@ fn print_response(
     stored: &Response,
     out: &mut impl Write,
 ) -> Result<(), CommandError> {
-    let response = selection.http()?.replay(stored);
+    let response = selection.http()?.inspect(stored);
     if response.extensions().get() == Some(&Problem::RecordCorrupt) {
         if !stored.is_kept() {
             return Err(CommandError::Run(
@@ -184,7 +184,7 @@ fn describe(
 
 fn state(selection: &Selection, record: &Record) -> Result<String, Error> {
     if let Some(stored) = record.response.as_ref().filter(|stored| stored.status() == 409)
-        && selection.http()?.replay(stored).extensions().get() == Some(&Problem::OutcomeUnknown)
+        && selection.http()?.inspect(stored).extensions().get() == Some(&Problem::OutcomeUnknown)
     {
         return Ok("unknown: it may have been executed".into());
     }
