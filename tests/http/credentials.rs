@@ -30,7 +30,7 @@ fn send(server: &Idempotency, request: Request<&'static str>) -> String {
     outcome(&server.handle(request, |_| response_with(201)))
 }
 
-/// Stores a record's data for a request, as another release would.
+/// Stores the given data in the record of a request.
 fn store(server: &Idempotency, request: &Request<&'static str>, data: &[u8]) {
     let keyed = server.identify(request).unwrap().unwrap();
     let Begin::Lead(lead) = server.begin(&keyed).unwrap() else { panic!("the key is in use") };
@@ -44,7 +44,7 @@ fn stored(server: &Idempotency, request: &Request<&'static str>) -> onceflight::
 }
 
 #[test]
-fn unmarked_record_is_replayed_as_in_earlier_releases() {
+fn unmarked_record_is_replayed() {
     const UNMARKED: &[u8] = b"\x01\0\0for Ada";
     for (key, with_other_cookies) in [("order-7", "replayed"), (KEY, "carried-out")] {
         let server = server(Idempotency::builder());
@@ -57,8 +57,7 @@ fn unmarked_record_is_replayed_as_in_earlier_releases() {
     }
 }
 
-/// Retries find their responses by these bytes. Earlier releases parse the mark as a header, which
-/// they overwrite in a replay.
+/// Retries find their responses by these bytes. The mark has the form of a header.
 #[test]
 fn mark_keeps_its_stored_form() {
     const MARKED: &[u8] = b"\x01\x01\0\x13\0Idempotent-Replayed\x35\0\0\0\

@@ -98,7 +98,7 @@ impl Identity {
     ///
     /// # Errors
     /// [`Invalid`](ErrorKind::Invalid): the header identifies the caller, or selects a variant.
-    #[allow(clippy::needless_pass_by_value, reason = "released programs call it so")]
+    #[allow(clippy::needless_pass_by_value, reason = "the public signature takes it so")]
     pub fn ignore(&mut self, name: HeaderName) -> Result<(), Error> {
         if is_always_compared(&name) {
             let why =

@@ -190,8 +190,8 @@ impl CallerCookies {
         id_cookies.into_iter().find_map(|(name, text)| {
             let client_id = ClientId::read(str::from_utf8(text).ok()?)?;
             let is_own = match &self.caller_cookie {
-                // The cookie's name is not compared, because older releases used the same name for
-                // all client IDs.
+                // The cookie's name is not compared, because a browser may hold its client ID in a
+                // cookie that has no suffix.
                 Some(_) => client_id.session_prefix == prefix(session.0),
                 None => name == COOKIE_NAME.as_bytes(),
             };
