@@ -19,7 +19,7 @@ fn check(scratch: &Scratch, settings: impl AsRef<[u8]>) -> (Option<i32>, String,
 fn check_prints_the_effective_settings_as_a_valid_file() {
     let scratch = Scratch::new();
     let settings = b"\xef\xbb\xbf# K\xe4se\r\nttl 1h\r\n--ttl=90  # later wins\r\nrecipe php\r\n\
-        count-cookie = \"sid\"\rcoalesce get, head\nignore-field 'a # b'\nhold # payments\n";
+        count-cookie = \"sid\"\rcoalesce get, head\nignore-field 'a # b'\nat-most-once # payments\n";
     let expected = "backend unix:/site\nttl 90  # 1m 30s\ncaller-cookie PHPSESSID\n\
         count-cookie sid\ncoalesce get, head\nignore-field 'a # b'\nat-most-once\n";
     for settings in [&settings[..], expected.as_bytes()] {
