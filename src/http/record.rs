@@ -29,7 +29,7 @@ pub(crate) const NOT_KEPT: &[u8] = &[WITHOUT_BODY];
 pub(crate) const TRAILER: &str = "onceflight-trailer-";
 
 /// If a response sets cookies, this field identifies the client that they were meant for: see
-/// `request/cookies.rs`. The first release replays it as an ordinary header.
+/// `request/cookies.rs`.
 pub(super) const CLIENT_HEADER: &str = "onceflight-client";
 
 /// Encodes headers and a body as a record's data.

@@ -48,9 +48,9 @@ const NAMES: [&str; 17] = [
     "woocommerce-pay-nonce",              // WooCommerce
 ];
 
-/// Filters one payload, and records whether earlier releases would have filtered it differently.
+/// Filters one payload, and records whether [`Self::legacy`] would have filtered it differently.
 pub(crate) struct IgnoredFields<'r> {
-    /// The server's additional names, or `None` to filter as earlier releases did.
+    /// The server's additional names, or `None` for the filter that `legacy/http/names.rs` needs.
     custom: Option<&'r [String]>,
     has_new_fields: Cell<bool>,
 }
@@ -64,8 +64,7 @@ impl<'r> IgnoredFields<'r> {
         Self { custom: None, has_new_fields: Cell::new(false) }
     }
 
-    /// Returns whether this filter has ignored a field that earlier releases include in the
-    /// fingerprint.
+    /// Returns whether this filter has ignored a field that [`Self::legacy`] keeps.
     pub fn has_new_fields(&self) -> bool {
         self.has_new_fields.get()
     }

@@ -1,9 +1,9 @@
 //! Computes the canonical form of a request body, so that a retry matches even if it is serialized
 //! differently.
 //!
-//! The resulting fingerprints are stored. If you change this module, `legacy/names.rs` must still
-//! be able to compute the fingerprints of earlier releases. `docs/design/fingerprint.md` defines
-//! the format.
+//! The resulting fingerprints are stored. If you change this module, `legacy/http/names.rs` must
+//! still be able to compute those of existing records. `docs/design/fingerprint.md` defines the
+//! format.
 
 mod fields;
 mod form;

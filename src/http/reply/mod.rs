@@ -56,8 +56,8 @@ impl Rules {
             Ok(stored) if stored.is_undecided() => {
                 return self.refusal(to, &Problem::OutcomeUnknown);
             }
-            // A copy for earlier releases (`legacy/copy.rs`) doesn't record who may read it, so no
-            // caller gets its response.
+            // A copy (see `legacy/http/copy.rs`) doesn't record who may read it, so no caller gets
+            // its response.
             Ok(stored) if stored.is_copy() => return self.refusal(to, &Problem::CarriedOut),
             Ok(stored) => stored,
             Err(problem) => return self.refusal(to, &problem),
