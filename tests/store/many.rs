@@ -247,7 +247,7 @@ fn concurrent_batches_lead_each_expired_key_once(world: &World) {
 }
 
 fn read_many_and_evict_many_match_the_single_calls(world: &World) {
-    if !has_batch_operations(world) {
+    if world.backend.name == "memory" {
         return;
     }
     let store = world.store();
@@ -261,6 +261,9 @@ fn read_many_and_evict_many_match_the_single_calls(world: &World) {
     assert_eq!(records.len(), 4);
     for (key, record) in batch.iter().zip(records) {
         assert_eq!(stable_fields(record), stable_fields(store.read(key)));
+    }
+    if !has_batch_operations(world) {
+        return; // Memcached only reads in batches.
     }
     assert_eq!(store.0.evict_many(batch, soon()).unwrap(), [true; 4]);
     assert_eq!(store.complete(&keys[2], held[2], b"late", LONG), Settled::Stale);
