@@ -97,6 +97,7 @@ static void http_name_overwrites_its_payload(void)
     request.method = "POST";
     request.key = (const uint8_t *)"key";
     request.key_len = strlen("key");
+    request.host = (const uint8_t *)"";
     request.payload = in_place.fingerprint;
     request.payload_len = DIGEST_LEN;
     EXPECT(ONCEFLIGHT_OK, onceflight_http_identify(http, &request, &apart, &reply));

@@ -2,7 +2,7 @@
 
 import contextlib
 import json
-from ctypes import addressof, byref, c_char, c_size_t, c_uint64, c_void_p, sizeof
+from ctypes import addressof, byref, c_size_t, c_uint64, c_void_p, sizeof
 
 import wsgi_target
 
@@ -29,17 +29,6 @@ TABLE_OPTIONS = {
 WAIT_MS = config.get("wait_ms", 0 if config.get("created_then_ok") else 30_000)
 
 
-class Name(capi.HttpName):
-    _fields_ = (
-        ("operation_len", c_size_t),
-        ("operation", c_char * 544),
-        ("marked_len", c_size_t),
-        ("marked_fingerprint", c_char * 40),
-        ("note_len", c_size_t),
-        ("note", c_char * 768),
-    )
-
-
 class Execution:
     """The handler's view of its lead."""
 
@@ -47,7 +36,7 @@ class Execution:
         details = capi.LeadInfo(sizeof(capi.LeadInfo))
         assert api.lead_details(table, lead, byref(details)) == capi.OK
         self.lead = lead
-        self.key = bytes(name.key)[SCOPE_LEN : name.key_len]
+        self.key = bytes(name.name)[SCOPE_LEN : SCOPE_LEN + name.client_key_len]
         self.attempt = details.attempt
         self.fence = details.fence
         self.checkpoint = capi.read(details.checkpoint)[1] if details.checkpoint else None
@@ -78,7 +67,6 @@ def make_rules():
     options.max_request = config.get("max_request", capi.DEFAULT)
     options.retry_after_ms = config.get("retry_after_ms", capi.DEFAULT)
     options.strict_keys = config.get("strict", False)
-    options.old_names = config.get("old_names", False)
     if config.get("created_then_ok"):
         options.first_status = 201
         options.repeated_status = 200
@@ -161,7 +149,7 @@ def respond(environ, body):
         headers = [pair for pair in headers if pair[0].lower() != "onceflight-keep"]
         return status, headers + [("Onceflight-Keep", keep_header)] * bool(keep_header), content
 
-    request, name, lead = describe(environ, body), Name(sizeof(Name)), c_uint64()
+    request, name, lead = describe(environ, body), capi.HttpName(sizeof(capi.HttpName)), c_uint64()
     with response() as out, response() as stored:
         if len(body) < int(environ.get("CONTENT_LENGTH") or 0):
             api.http_refuse_for(rules, byref(request), INCOMPLETE, byref(out))

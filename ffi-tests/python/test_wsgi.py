@@ -140,7 +140,7 @@ class Requests(Case):
         self.assertEqual(keyed.name, b"f4c062cebd957d46837a48c7aacdfbf1k@shop.example")
         with_host, without_host, _ = (bytes(scope).hex() for scope in keyed.record.legacy_scopes)
         self.assertEqual((with_host, without_host), ("1861b26773821193207b0337de796a79", "f4c062cebd957d46837a48c7aacdfbf1"))
-        self.assertEqual(bytes(keyed.record.legacy_fingerprints[2]).hex(), "f17f25837543e4207d50755da3d45044")
+        self.assertEqual(bytes(keyed.record.legacy_fingerprints[1]).hex(), "f17f25837543e4207d50755da3d45044")
 
     def test_without_a_key_nothing_is_touched(self):
         """Not even the table is opened: this one couldn't be."""
@@ -553,7 +553,7 @@ class Responses(Case):
 
 
 class Former(Case):
-    """Requests of verified users that 0.1.0 has stored under their credentials."""
+    """Requests of verified users whose legacy records are named after their credentials."""
 
     def setUp(self):
         super().setUp()

@@ -14,13 +14,9 @@ A few formats need no code of their own, because they only lack something:
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Callable, Dict, List, Optional
+from typing import Any, Dict, List
 
 from ._common.keys import join, to_key
-from .errors import Mismatch
-
-if TYPE_CHECKING:
-    from ._once.records import Claimed, Name
 
 
 def flat_dict_name(value: Dict[Any, Any]) -> bytes:
@@ -42,19 +38,6 @@ def _flat_item(item: Any) -> bytes:
 def with_advice(text: str, advice: str) -> str:
     """Completes the message in the record of a ``NotKept``, which releases up to 0.1.1 stored without the advice."""
     return text.removesuffix(advice) + advice
-
-
-def try_both_fingerprints(
-    operation: Callable[[Name], Optional[Claimed]], name: Name, legacy_fingerprint: Optional[bytes]
-) -> Optional[Claimed]:
-    """Applies an operation to a record of ``@once``, which may have the fingerprint of 0.1.0.
-
-    That fingerprint includes fields of the payload that are ignored today.
-    """
-    claimed = operation(name)
-    if claimed == Mismatch.code and legacy_fingerprint is not None:
-        return operation(name._replace(fingerprint=legacy_fingerprint))
-    return claimed
 
 
 def has_other_cookies(stored_owners: List[str], stored_readers: List[str], cookie_digest: str) -> bool:

@@ -163,7 +163,7 @@ fn upload_is_found_by_each_fingerprint_of_the_first_release() {
 }
 
 #[test]
-fn form_is_found_by_a_fingerprint_that_includes_its_captcha() {
+fn form_is_found_by_its_unfiltered_fingerprint() {
     const OF_ALL_FIELDS: &str = "f3598f53d185fceb233dbdd76ed7ebea";
 
     let store = MemoryStore::new();

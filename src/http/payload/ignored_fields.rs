@@ -6,11 +6,11 @@
 //! [`ORIGINAL_TOKENS`]. A new entry in [`WORDS`] or [`NAMES`] can therefore cause a 422 for a
 //! request that is sent before an upgrade and retried after it. This happens if the request has the
 //! new field and also a field that is already in `WORDS` or `NAMES`. To add an entry, make
-//! `legacy/names.rs` also try the previous lists.
+//! `legacy/http/names.rs` also try the previous lists.
 
 use std::cell::Cell;
 
-/// The form tokens that all releases ignore.
+/// The form tokens that both canonical forms ignore.
 const ORIGINAL_TOKENS: [&str; 9] = [
     "csrfmiddlewaretoken",
     "csrf_token",
@@ -48,9 +48,9 @@ const NAMES: [&str; 17] = [
     "woocommerce-pay-nonce",              // WooCommerce
 ];
 
-/// Filters one payload, and records whether [`Self::legacy`] would have filtered it differently.
+/// Filters one payload, and records whether [`Self::minimal`] would have filtered it differently.
 pub(crate) struct IgnoredFields<'r> {
-    /// The server's additional names, or `None` for the filter that `legacy/http/names.rs` needs.
+    /// The server's additional names, or `None` to ignore only [`ORIGINAL_TOKENS`].
     custom: Option<&'r [String]>,
     has_new_fields: Cell<bool>,
 }
@@ -60,11 +60,11 @@ impl<'r> IgnoredFields<'r> {
         Self { custom: Some(custom), has_new_fields: Cell::new(false) }
     }
 
-    pub fn legacy() -> Self {
+    pub fn minimal() -> Self {
         Self { custom: None, has_new_fields: Cell::new(false) }
     }
 
-    /// Returns whether this filter has ignored a field that [`Self::legacy`] keeps.
+    /// Returns whether this filter has ignored a field that [`Self::minimal`] keeps.
     pub fn has_new_fields(&self) -> bool {
         self.has_new_fields.get()
     }
@@ -165,7 +165,7 @@ mod tests {
             let ignored = IgnoredFields::with(&custom);
             assert_eq!(ignored.members(text.into()), rest.as_bytes(), "{text}");
             assert_eq!(ignored.has_new_fields(), text != rest);
-            assert_eq!(IgnoredFields::legacy().members(text.into()), text.as_bytes());
+            assert_eq!(IgnoredFields::minimal().members(text.into()), text.as_bytes());
         }
     }
 

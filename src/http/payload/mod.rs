@@ -16,7 +16,7 @@ mod unpack;
 
 use std::borrow::Cow;
 
-pub(crate) use ignored_fields::IgnoredFields;
+pub(super) use ignored_fields::IgnoredFields;
 pub(super) use unpack::unpack;
 
 use crate::fingerprint::Fingerprinter;
@@ -49,7 +49,7 @@ pub(crate) fn write(
 /// Returns the content of a form's first field with this name, or `None` if there is none or the
 /// body isn't a form.
 pub(super) fn field<'b>(content_type: &[u8], body: &'b [u8], name: &str) -> Option<Cow<'b, [u8]>> {
-    let all = IgnoredFields::legacy();
+    let all = IgnoredFields::minimal();
     let may_have = || memchr::memmem::find(body, name.as_bytes()).is_some();
     let fields = match Kind::of(content_type) {
         Kind::Form if may_have() => form::encoded(body, &all),

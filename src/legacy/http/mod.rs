@@ -14,14 +14,9 @@ pub(crate) mod marker;
 mod names;
 pub(crate) mod proxy;
 
-use std::sync::Arc;
-use std::time::Instant;
+use crate::store::RecordKey;
 
-use crate::error::Error;
-use crate::idempotency::internal::Target;
-use crate::store::{RecordKey, Store};
-
-/// The names and fingerprints with which an earlier release may have stored a request.
+/// The names under which an earlier release may have stored a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LegacyNames {
     /// The caller's own name, if the key is unique. Up to d6d4f8b, such a key was stored under that
@@ -29,7 +24,6 @@ pub(crate) struct LegacyNames {
     pub own: Option<RecordKey>,
     /// The other names, in order of precedence.
     pub others: Vec<RecordKey>,
-    pub fingerprints: Vec<Arc<[u8]>>,
 }
 
 impl LegacyNames {
@@ -44,19 +38,5 @@ impl LegacyNames {
     /// this caller's.
     pub fn is_own(&self, shared: &RecordKey) -> bool {
         self.own.as_ref() == Some(shared)
-    }
-
-    /// Returns the target for another claim after a mismatch. Returns `None` unless the record has
-    /// a legacy fingerprint of the same payload, or has expired since the mismatch.
-    pub fn find_fingerprint(
-        &self,
-        store: &dyn Store,
-        target: Target,
-        deadline: Instant,
-    ) -> Result<Option<Target>, Error> {
-        let Some(record) = store.read(&target.key, deadline)? else { return Ok(Some(target)) };
-        let stored = record.fingerprint.as_deref();
-        let legacy = self.fingerprints.iter().find(|&legacy| Some(&**legacy) == stored);
-        Ok(legacy.map(|legacy| Target { fingerprint: Some(Arc::clone(legacy)), ..target }))
     }
 }

@@ -5,17 +5,14 @@
 //! | 31359f1 and 0fa65cf in Rust, and up to 4992602 with `old_names` | as today, but of the undecoded path | the client's key | of the body's bytes or multipart parts |
 //! | the same through the C ABI, and up to 4992602 without `host` | the table's scope | the scope of the row above in hexadecimal digits, followed by the client's key | as in the row above |
 //! | up to 4992602, C programs that did not set `http_name` | the table's scope | as in the row above, but with a hash of today's scope and the host | as today |
-//! | d6d4f8b, for a unique key | the caller's own | the caller's own, also under the caller's previous cookies | as in the row below |
-//! | d6d4f8b | as today | as today | includes fields that are ignored today |
-
-use std::sync::Arc;
+//! | d6d4f8b, for a unique key | the caller's own | the caller's own, also under the caller's previous cookies | today's, or the unfiltered one |
 
 use http::HeaderMap;
 
 use super::LegacyNames;
 use crate::fingerprint::Fingerprint;
 use crate::http::name::{Names, OwnName, question_mark};
-use crate::http::payload::{IgnoredFields, multipart};
+use crate::http::payload::multipart;
 use crate::http::request::ReceivedRequest;
 use crate::http::rules::Rules;
 use crate::store::RecordKey;
@@ -40,12 +37,7 @@ impl Rules {
             others.push(RecordKey::new(scope, key).expect("the scope is within the length limit"));
         }
 
-        let fingerprints = self.legacy_fingerprints(received, own);
-        LegacyNames {
-            own: own.record_key().filter(|_| is_unique),
-            others,
-            fingerprints: fingerprints.map(|legacy| Arc::from(&legacy.as_bytes()[..])).into(),
-        }
+        LegacyNames { own: own.record_key().filter(|_| is_unique), others }
     }
 
     /// Returns the scopes with which the C ABI may have prefixed the client's key. They need not be
@@ -66,15 +58,9 @@ impl Rules {
         [with_host, scope_of(received.principal), scope_of(former_principal)]
     }
 
-    /// Returns the payload's legacy fingerprints, newest first. They need not be distinct.
-    ///
-    /// The first includes the fields that are ignored today. The second hashes the parts of a
-    /// multipart body, and the third all bytes of the body.
-    pub fn legacy_fingerprints(
-        &self,
-        received: &ReceivedRequest<'_>,
-        own: &OwnName,
-    ) -> [Fingerprint; 3] {
+    /// Returns the payload's legacy fingerprints. The first hashes the parts of a multipart body,
+    /// and the second all bytes of the body. They are equal for any other body.
+    pub fn legacy_fingerprints(&self, received: &ReceivedRequest<'_>) -> [Fingerprint; 2] {
         let of = |payload: &[&[u8]]| {
             let fields = [b"payload", question_mark(received), received.query.unwrap_or_default()];
             Fingerprint::keyed(&self.secret, fields.iter().chain(payload))
@@ -82,12 +68,7 @@ impl Rules {
         let of_bytes = of(&[received.payload]);
         let parts = received.content_type.and_then(|kind| multipart::parts(kind, received.payload));
         let of_parts = parts.map_or(of_bytes, |parts| of(&parts));
-        let of_all_fields = if own.ignores_new_fields {
-            self.fingerprint(received, &IgnoredFields::legacy())
-        } else {
-            own.fingerprint
-        };
-        [of_all_fields, of_parts, of_bytes]
+        [of_parts, of_bytes]
     }
 }
 
@@ -107,7 +88,7 @@ mod tests {
             let names = rules.names("7", received);
             let legacy = rules.legacy_names("7", request.headers(), received, &names);
             assert_eq!(legacy.others, [RecordKey::new(names.own.scope, "7").unwrap()]);
-            let [_, of_parts, of_bytes] = rules.legacy_fingerprints(received, &names.own);
+            let [of_parts, of_bytes] = rules.legacy_fingerprints(received);
             assert_eq!(of_parts.to_string(), "f17f25837543e4207d50755da3d45044");
             assert_eq!(of_bytes, of_parts);
         });
