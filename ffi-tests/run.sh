@@ -47,7 +47,8 @@ case $mode in
     c_builds=c99:shared cpp_builds=c++17:shared
     c_standards="c99 c2x c++11" cpp_standards=c++20
     urls+=" ${ONCEFLIGHT_TEST_POSTGRES:-}"
-    more_urls="${ONCEFLIGHT_TEST_MYSQL:-} ${ONCEFLIGHT_TEST_REDIS:-} ${ONCEFLIGHT_TEST_REDIS_CLUSTER:-} ${ONCEFLIGHT_TEST_MEMCACHED:-}"
+    more_urls="${ONCEFLIGHT_TEST_MYSQL:-} ${ONCEFLIGHT_TEST_REDIS:-} ${ONCEFLIGHT_TEST_REDIS_CLUSTER:-}"
+    more_urls+=" ${ONCEFLIGHT_TEST_MEMCACHED:+$ONCEFLIGHT_TEST_MEMCACHED?volatile=allow}"
     if [[ $mode == all ]]; then
         c_builds+=" c99:static c11:shared c11:static" cpp_builds+=" c++17:static c++20:shared c++20:static"
         c_standards+=" c11 c17 c++17 c++20" cpp_standards+=" c++17"

@@ -295,12 +295,23 @@ static void timeout_event_survives_later_completion(void)
     }
 }
 
+static onceflight_table *holding_table(void)
+{
+    onceflight_options *options = onceflight_options_new();
+    onceflight_table *table;
+    REQUIRE(onceflight_options_set_on_lease_expired(options, ONCEFLIGHT_HOLD) == ONCEFLIGHT_OK);
+    REQUIRE(onceflight_options_set_completed_ttl_ms(options, HOUR_MS) == ONCEFLIGHT_OK);
+    REQUIRE(onceflight_options_set_offer_ms(options, 100) == ONCEFLIGHT_OK);
+    table = new_table(options);
+    onceflight_options_free(options);
+    return table;
+}
+
 /* With ONCEFLIGHT_HOLD, the recovering caller times out while it holds the offer. The other followers get an
  * unknown outcome, and the next recovering caller leads. */
 static void timed_out_recovery_releases_followers_under_hold(void)
 {
-    onceflight_table *table = table_with(onceflight_options_set_on_lease_expired, ONCEFLIGHT_HOLD,
-                                         onceflight_options_set_offer_ms, 100);
+    onceflight_table *table = holding_table();
     onceflight_queue *recovering = new_queue(), *plain = new_queue();
     onceflight_lead lead = lead_of(table, "key");
     onceflight_request recover = request_for("key");

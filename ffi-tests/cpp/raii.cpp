@@ -215,7 +215,7 @@ void destroyed_table_wakes_followers()
 
 void request_options_apply_to_the_call()
 {
-    Table table(Options().on_lease_expired(OnLeaseExpired::hold));
+    Table table(Options().on_lease_expired(OnLeaseExpired::hold).completed_ttl(0s));
     Request request("key");
     request.fingerprint = "one";
     request.lease = 1ms;
@@ -358,7 +358,7 @@ void long_wait_is_logged()
 
 void hold_does_not_repeat_work_that_threw()
 {
-    Table table(Options().on_lease_expired(OnLeaseExpired::hold));
+    Table table(Options().on_lease_expired(OnLeaseExpired::hold).completed_ttl(0s));
     try {
         (void)table.run("key", []() -> std::string { throw std::runtime_error("no answer from the bank"); });
     } catch (const std::runtime_error &) {

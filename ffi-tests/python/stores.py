@@ -23,6 +23,8 @@ SERVERS = {
     )
     if os.environ.get(variable)
 }
+if "Memcached" in SERVERS:
+    SERVERS["Memcached"] += "?volatile=allow"  # for the tests of at_most_once
 
 # Holds the write lock of a SQLite file until its input ends.
 LOCKER = """

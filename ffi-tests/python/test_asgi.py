@@ -544,6 +544,19 @@ class Applications(Case):
         self.assertEqual([(await self.ask(served)).problem for _ in range(2)], ["nothing-happened"] * 2)
 
     @bounded
+    async def test_nothing_happened_of_an_inner_key_blocks_the_request(self):
+        shipments = onceflight.Table(at_most_once=True, completed_ttl=60)
+
+        async def app(scope, receive, send):
+            with shipments.begin("order 7"):
+                raise onceflight.NothingHappened("No stock")
+
+        served = self.idempotency(app, at_most_once=True)
+        with self.assertRaises(onceflight.NothingHappened):
+            await self.ask(served)
+        self.assertEqual((await self.ask(served)).problem, "outcome-unknown")
+
+    @bounded
     async def test_its_client_may_leave_and_it_is_executed_to_the_end(self):
         app, served, told, ask = self.streaming(held=10)
         asked = ask()

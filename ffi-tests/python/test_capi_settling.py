@@ -16,7 +16,7 @@ class Settling(unittest.TestCase):
 
     def test_table_reports_whether_an_abandoned_lead_blocks_its_key(self):
         for at_most_once, next_code in ((0, LEAD), (1, E_UNKNOWN)):
-            with a_table(at_most_once=at_most_once) as t:
+            with a_table(at_most_once=at_most_once, completed_ttl_ms=FOREVER) as t:
                 self.assertEqual(api.table_is_at_most_once(t), at_most_once)
                 self.assertEqual(api.abandon(t, begin(t, b"a").lead), OK)
                 self.assertEqual(begin(t, b"a").code, next_code)

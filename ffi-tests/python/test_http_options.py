@@ -109,7 +109,7 @@ class Operators(test_asgi.Case):
 class AtMostOnce(unittest.TestCase):
     def test_abandoned_key_is_blocked(self):
         for options in ({"at_most_once": True}, {"on_lease_expired": "hold"}):
-            with Table(**options) as table:
+            with Table(completed_ttl=60, **options) as table:
                 table.begin("pay").abandon()
                 with self.assertRaises(Unknown):
                     table.begin("pay")

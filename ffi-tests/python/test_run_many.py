@@ -66,7 +66,7 @@ class Cases:
         def decline(keys):
             raise onceflight.NothingHappened
 
-        table = self.open(at_most_once=True)
+        table = self.open(at_most_once=True, completed_ttl=60)
         for keys in (["a", "b"], ["c"]):
             self.assertRaises(onceflight.NothingHappened, table.run_many, keys, decline)
         results = table.run_many(["a", "b", "c"], doubled, return_exceptions=True)
@@ -117,7 +117,7 @@ class Cases:
         self.assertRaisesRegex(ValueError, "1 fingerprints", table.run_many, ["a", "b"], doubled, fingerprints=["x"])
 
     def test_at_most_once_blocks_keys_whose_work_may_have_happened(self: Any) -> None:
-        table = self.open(at_most_once=True)
+        table = self.open(at_most_once=True, completed_ttl=60)
 
         def raises(kind: type[BaseException]) -> Callable[[list[str]], list[str]]:
             def work(keys: list[str]) -> list[str]:

@@ -214,7 +214,7 @@ class Memory(InMemory, Cases, unittest.TestCase):
     def test_invalid_options_are_rejected_with_a_reason(self):
         for call, why in (
             (lambda: Table(at_most_once=True, stale_for=60), "repeats the work"),
-            (lambda: dedupe(Table(at_most_once=True), key=str, **STALE)(str), "repeats the work"),
+            (lambda: dedupe(Table(at_most_once=True, completed_ttl=60), key=str, **STALE)(str), "repeats the work"),
             (lambda: dedupe(Table(), key=str, stale_for=60)(str), "pass a ttl"),
             (lambda: Table(stale_for=60).run("k", str), "pass a ttl"),
             (lambda: Table().run("k", str, ttl=60, stale_for=-1), "stale_for=-1"),
@@ -315,6 +315,7 @@ class CAbi(unittest.TestCase):
         options = api.options_new()
         self.addCleanup(api.options_free, options)
         api.options_set_at_most_once(options, 1)
+        api.options_set_completed_ttl_ms(options, 1000)
         api.options_set_stale_for_ms(options, 1)
         self.assertEqual(api.table_new(options, ctypes.byref(ctypes.c_void_p())), E_INVALID)
 

@@ -322,7 +322,7 @@ class Leads(Sqlite, unittest.TestCase):
         async def charge_async():
             charge()
 
-        with Table(on_lease_expired="hold") as in_memory:
+        with Table(on_lease_expired="hold", completed_ttl=60) as in_memory:
             for table in (in_memory, self.table(on_lease_expired="hold")):
                 for run in (
                     lambda key: table.run(key, charge),

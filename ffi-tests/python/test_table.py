@@ -142,7 +142,7 @@ class Begins(unittest.TestCase):
     def test_recover(self):
         with self.assertRaisesRegex(ValueError, "the opposite of"):
             Table(on_lease_expired="take_over", at_most_once=True)
-        with Table(at_most_once=True) as table:
+        with Table(at_most_once=True, completed_ttl=60) as table:
             table.begin("k").abandon()
             self.assertEqual(table.stats().in_flight, 0, "nobody works on it")
             with self.assertRaises(onceflight.Unknown):

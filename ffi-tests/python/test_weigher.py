@@ -2,7 +2,6 @@
 
 import asyncio
 import math
-import pickle
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -135,15 +134,6 @@ def test_other_threads_can_use_the_table_while_the_weigher_runs(call):
     with ThreadPoolExecutor(1) as pool, table_with(weigher) as table:
         CALLS[call](table, "key")
         assert megabytes(table) == 1
-
-
-def test_table_with_a_store_ignores_its_weigher_and_can_be_pickled(tmp_path):
-    weighed = []
-    with Table(f"sqlite:{tmp_path / 'results.db'}", weigher=lambda result: weighed.append(result)) as table:
-        table.run("key", lambda: 7)
-        with pickle.loads(pickle.dumps(table)) as restored:
-            assert restored.run("key", pytest.fail) == 7
-    assert not weighed
 
 
 def test_weigher_must_be_a_function():

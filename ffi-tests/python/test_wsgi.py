@@ -551,6 +551,17 @@ class Responses(Case):
         served = self.idempotency(app, at_most_once=True)
         self.assertEqual([self.ask(served).problem for _ in range(2)], ["nothing-happened"] * 2)
 
+    def test_nothing_happened_of_an_inner_key_blocks_the_request(self):
+        shipments = onceflight.Table(at_most_once=True, completed_ttl=60)
+
+        def app(environ, start_response):
+            with shipments.begin("order 7"):
+                raise onceflight.NothingHappened("No stock")
+
+        served = self.idempotency(app, at_most_once=True)
+        self.assertRaises(onceflight.NothingHappened, self.ask, served)
+        self.assertEqual(self.ask(served).problem, "outcome-unknown")
+
 
 class Former(Case):
     """Requests of verified users whose legacy records are named after their credentials."""

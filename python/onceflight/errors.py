@@ -203,10 +203,12 @@ class CalleeFailed(OnceflightError):
 
 class NothingHappened(OnceflightError):
     """Raised by your own code: the work had no effect, not even outside of this program. So its key is free, and the
-    next attempt runs.
+    next attempt runs. It releases no key beyond the innermost one that has ``at_most_once``.
 
     A view can pass the response that its caller gets: ``raise NothingHappened(redirect("cart"))``.
     """
+
+    _released_at = float("-inf")  # See _common/no_effect.py.
 
     def __init__(self, response: Any = None) -> None:
         super().__init__("nothing happened, and the key is free" if response is None else response)

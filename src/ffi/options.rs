@@ -8,7 +8,7 @@ use super::code::{CallFailure, ONCEFLIGHT_E_TOO_LARGE, ONCEFLIGHT_OK, entry};
 use super::key::{bytes, text};
 use crate::platform::clock::{FOREVER, span};
 use crate::table::internal::TableConfig;
-use crate::{OnCancel, OnLeaseExpired};
+use crate::{Error, ErrorKind, OnCancel, OnLeaseExpired};
 
 /// As a timeout, TTL or limit: no limit.
 pub const ONCEFLIGHT_FOREVER: u64 = u64::MAX;
@@ -74,6 +74,21 @@ impl onceflight_options {
         TableConfig { scope: self.1.clone(), ..config }
     }
 
+    /// Rejects the options that a store would ignore.
+    pub(super) fn check_for_store(&self) -> Result<(), Error> {
+        let mut limits = ["max_completed", "max_completed_bytes"].into_iter();
+        let limit = limits.find(|name| self.0.contains_key(*name));
+        let evicts_by_popularity = self.0.get("evict_by_popularity") == Some(&1);
+        let Some(name) = limit.or(evicts_by_popularity.then_some("evict_by_popularity")) else {
+            return Ok(());
+        };
+        let detail = format!(
+            "{name} applies only to in-memory tables; remove the option, and limit the size of a \
+            store with completed_ttl"
+        );
+        Err(Error::new(ErrorKind::Invalid, detail))
+    }
+
     pub(super) fn opens_late(&self) -> bool {
         self.0.get("open_late") == Some(&1)
     }
@@ -86,7 +101,6 @@ fn apply(config: &mut TableConfig, name: &str, value: u64) -> Result<(), CallFai
         0 | 1 => Ok(value == 1),
         _ => Err(CallFailure::invalid(format!("{name} must be {values}"))),
     };
-    let hold = |hold| if hold { OnLeaseExpired::Hold } else { OnLeaseExpired::TakeOver };
     match name {
         "completed_ttl_ms" => (config.ttl, config.is_ttl_set) = (duration(value), true),
         "stale_for_ms" => config.staleness.stale_for = span(duration(value)),
@@ -116,9 +130,12 @@ fn apply(config: &mut TableConfig, name: &str, value: u64) -> Result<(), CallFai
             config.on_cancel = if fails { OnCancel::FailAll } else { OnCancel::Promote };
         }
         "on_lease_expired" => {
-            config.on_lease_expired = hold(choose("ONCEFLIGHT_TAKE_OVER or ONCEFLIGHT_HOLD")?);
+            let holds = choose("ONCEFLIGHT_TAKE_OVER or ONCEFLIGHT_HOLD")?;
+            config.on_lease_expired =
+                if holds { OnLeaseExpired::Hold } else { OnLeaseExpired::TakeOver };
         }
-        "at_most_once" => config.on_lease_expired = hold(choose("0 or 1")?),
+        // `set` also records the policy that this option selects.
+        "at_most_once" => config.is_at_most_once_set = choose("0 or 1")?,
         _ => {
             return Err(CallFailure::invalid(format!(
                 "there is no option {name:?}; the header has onceflight_options_set_NAME for each"
@@ -183,11 +200,13 @@ pub(super) unsafe fn set(options: *mut onceflight_options, name: &str, value: u6
         // For `ONCEFLIGHT_DEFAULT`, only the name needs checking. The value 1 serves for that,
         // because it is valid for every option.
         apply(&mut TableConfig::default(), name, if is_default { 1 } else { value })?;
-        let name = if name == "at_most_once" { "on_lease_expired" } else { name };
-        if is_default {
-            options.0.remove(name);
-        } else {
-            options.0.insert(name.into(), value);
+        let implied = (name == "at_most_once").then_some("on_lease_expired");
+        for name in implied.into_iter().chain([name]) {
+            if is_default {
+                options.0.remove(name);
+            } else {
+                options.0.insert(name.into(), value);
+            }
         }
         Ok(ONCEFLIGHT_OK)
     })
@@ -339,7 +358,8 @@ pub unsafe extern "C" fn onceflight_options_set_max_waiters(
 }
 
 /// Limits the number of responses that an in-memory table caches. A full table evicts a response
-/// that would expire soon, unless `evict_by_popularity` is set. Default: 1048576.
+/// that would expire soon, unless `evict_by_popularity` or `at_most_once` is set. With a store,
+/// opening the table fails with ONCEFLIGHT_E_INVALID. Default: 1048576.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_max_completed(
     options: *mut onceflight_options,
@@ -350,7 +370,7 @@ pub unsafe extern "C" fn onceflight_options_set_max_completed(
 }
 
 /// Limits the total size of an in-memory table's cached responses, including their keys and
-/// fingerprints. Default: 256 MiB.
+/// fingerprints. With a store, opening the table fails with ONCEFLIGHT_E_INVALID. Default: 256 MiB.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_max_completed_bytes(
     options: *mut onceflight_options,
@@ -409,7 +429,7 @@ pub unsafe extern "C" fn onceflight_options_set_on_cancel(
 }
 
 /// Chooses what happens when a leader abandons its key or its lease expires: ONCEFLIGHT_TAKE_OVER
-/// or ONCEFLIGHT_HOLD.
+/// or ONCEFLIGHT_HOLD. For a payment, use onceflight_options_set_at_most_once.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_on_lease_expired(
     options: *mut onceflight_options,
@@ -426,9 +446,11 @@ pub unsafe extern "C" fn onceflight_options_set_on_lease_expired(
 /// a request with ONCEFLIGHT_RECOVER completes it. You can also release the key with
 /// onceflight_evict, or with onceflight_forget in an in-memory table.
 ///
-/// An in-memory table remembers a success only for `completed_ttl_ms`, so set that too. A full
-/// table also forgets successes, because it evicts them early; the first such eviction logs a
-/// warning. This option is the same as setting `on_lease_expired` to ONCEFLIGHT_HOLD.
+/// An in-memory table needs a `completed_ttl_ms` that outlasts every retry. Once that table is
+/// full, new keys receive ONCEFLIGHT_E_OVERLOADED. On Memcached, and on a Redis without
+/// `appendonly`, new keys receive ONCEFLIGHT_E_INVALID unless the URL has `volatile=allow`.
+///
+/// This option sets `on_lease_expired` to ONCEFLIGHT_HOLD. By itself, that policy accepts any store.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_at_most_once(
     options: *mut onceflight_options,

@@ -28,7 +28,7 @@ use crate::table::{OnCancel, OnLeaseExpired};
 /// | [`on_cancel`](Self::on_cancel) | [`OnCancel::Promote`] |
 /// | [`on_lease_expired`](Self::on_lease_expired), [`at_most_once`](Self::at_most_once) | [`OnLeaseExpired::TakeOver`] |
 ///
-/// All processes that share a store should use the same `on_lease_expired` and `lease`.
+/// All processes that share a store should use the same `lease`.
 ///
 /// ```
 /// use onceflight::store::MemoryStore;
@@ -138,9 +138,13 @@ impl Builder {
     /// abandons its key, callers get [`Unknown`](ErrorKind::Unknown) until the outcome is decided.
     /// That happens when the old leader completes after all, when a request with
     /// [`recover`](super::Request::recover) completes, or when the key is evicted. The store keeps
-    /// the key until then. Responses don't expire unless you set a [`ttl`](Self::ttl). This is
-    /// `on_lease_expired(OnLeaseExpired::Hold)`.
-    pub fn at_most_once(self) -> Self {
+    /// the key until then. Responses don't expire unless you set a [`ttl`](Self::ttl).
+    ///
+    /// New keys get [`Invalid`](ErrorKind::Invalid) unless the store is
+    /// [durable](Store::check_durability). `on_lease_expired(OnLeaseExpired::Hold)` blocks keys in
+    /// the same way, but accepts any store.
+    pub fn at_most_once(mut self) -> Self {
+        self.config.is_at_most_once_set = true;
         self.on_lease_expired(OnLeaseExpired::Hold)
     }
 

@@ -25,8 +25,12 @@ pub enum OnCancel {
 ///
 /// ```
 /// use onceflight::{Begin, DedupTable, ErrorKind, OnLeaseExpired};
+/// use std::time::Duration;
 ///
-/// let table = DedupTable::<String, u64>::builder().on_lease_expired(OnLeaseExpired::Hold).build();
+/// let table = DedupTable::<String, u64>::builder()
+///     .on_lease_expired(OnLeaseExpired::Hold)
+///     .completed_ttl(Duration::from_secs(3600))
+///     .build();
 /// drop(table.begin("order 7")?); // the leader is lost
 /// assert_eq!(table.begin("order 7").unwrap_err().kind(), ErrorKind::Unknown);
 /// // After you have checked what the lost leader did:

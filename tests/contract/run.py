@@ -123,7 +123,8 @@ def url_of(store: str) -> str:
     if store not in SERVERS:
         return {"memory": "memory:", "sqlite": "sqlite:contract.db"}[store]
     variable = "ONCEFLIGHT_TEST_" + store.upper().replace("-", "_")
-    return os.environ.get(variable) or sys.exit(f"{variable} is not set: use scripts/servers.sh run")
+    url = os.environ.get(variable) or sys.exit(f"{variable} is not set: use scripts/servers.sh run")
+    return f"{url}?volatile=allow" if store == "memcached" else url
 
 
 def play_all(scenarios: list[Scenario], targets: list[Target], scratch: str) -> Iterator[tuple[Outcome, ...]]:

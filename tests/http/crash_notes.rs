@@ -295,6 +295,7 @@ fn next_leader_replaces_the_note() {
 fn memcached_gets_no_notes() {
     let url =
         env::var("ONCEFLIGHT_TEST_MEMCACHED").expect("run this under `scripts/servers.sh run`");
+    let url = test_support::servers::accepting_volatile(&url);
     let server =
         Idempotency::builder().at_most_once(true).over(IdempotencyTable::open(&url).unwrap());
     let key = format!("unnoted-{}", process::id());

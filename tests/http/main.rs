@@ -72,7 +72,7 @@ fn conforms_with(flags: &[&str], target: &str, command: &mut Command) {
 fn conforms_over(variable: &str) {
     let store = env::var(variable)
         .unwrap_or_else(|_| panic!("no {variable}: run this under `scripts/servers.sh run`"));
-    conforms(&["--store", &store]);
+    conforms(&["--store", &test_support::servers::accepting_volatile(&store)]);
 }
 
 #[test]

@@ -179,6 +179,10 @@ fn a_wrong_command_line_is_explained() {
         (&["proxy", "--alias", "shop.example"], "add an --alias for each other host name"),
         (&["proxy", "--lease", "0s"], "--lease must be longer than 0"),
         (&["proxy", "--store", "nowhere:"], "there is no store for this URL"),
+        (
+            &["proxy", "--store", "sqlite:unused.db", "--max-kept", "1000"],
+            "--max-kept applies only",
+        ),
         (&["proxy", "--max-connections", "0"], "--max-connections must be at least 1"),
         (&["proxy", "--max-body-memory", "1000"], "--max-body-memory must be at least twice"),
         (&["proxy", "--max-body", "1000000000"], "--max-body-memory must be at least twice"),

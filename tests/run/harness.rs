@@ -57,7 +57,8 @@ impl Site {
     /// equal `--key` values collide.
     pub fn over_server(name: &str) -> Self {
         let url = env::var(format!("ONCEFLIGHT_TEST_{name}"));
-        Self::over(&url.expect("run this under `scripts/servers.sh run`"))
+        let url = url.expect("run this under `scripts/servers.sh run`");
+        Self::over(&test_support::servers::accepting_volatile(&url))
     }
 
     /// Creates a site whose machines share an SQLite file.

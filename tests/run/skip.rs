@@ -1,6 +1,7 @@
 //! `--skip` on Memcached, where a command has to watch a lease in order to see it expire.
 
 use test_support::proxy::Proxy;
+use test_support::servers::accepting_volatile;
 
 use crate::harness::{Site, Started, wait_until};
 
@@ -13,7 +14,7 @@ const LONG_LEASE: &str = "--lease 1h";
 /// Returns a site with a single Memcached server, so that a proxy does not move the job's record.
 fn memcached_site() -> Site {
     let mut site = Site::over_server("MEMCACHED");
-    site.store = site.store.take().map(|url| url.split(',').next().unwrap().to_owned());
+    site.store = site.store.take().map(|url| accepting_volatile(url.split(',').next().unwrap()));
     site
 }
 

@@ -10,6 +10,7 @@ use onceflight::store::{
     self, Claim, Claimed, Grant, Held, MemoryStore, News, Record, RecordKey, Release, Response,
     Settled, Store, Token,
 };
+use test_support::servers::accepting_volatile;
 use test_support::{TempDir, temp_dir};
 
 pub use test_support::polling::{MAX_WAIT, eventually, within};
@@ -198,7 +199,7 @@ impl World {
     }
 
     fn open(&self) -> Client {
-        let url = &self.url;
+        let url = &accepting_volatile(&self.url);
         match self.backend.at {
             Location::Memory => Client(Arc::new(self.memory.clone())),
             _ => Client(store::open(url).unwrap_or_else(|error| panic!("{url}: {error}"))),

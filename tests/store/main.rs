@@ -8,6 +8,7 @@
 //! instead of asserting on timing, so they also pass on a slow machine.
 
 mod at_most_once_ttl;
+mod blocked_keys;
 mod busy_keys;
 mod bytes;
 mod claims;
@@ -24,6 +25,8 @@ mod settles;
 mod sources;
 mod stale;
 mod tenants;
+#[cfg(all(feature = "redis", feature = "memcached"))]
+mod volatile;
 
 // Some helpers are only used by stores that may be disabled.
 #[cfg(feature = "stores")]

@@ -354,7 +354,11 @@ fn failed_work_abandons_its_keys(world: &World) {
     }
     let again = careful.run_many(&keys, |_| panic!("it may have happened"));
     assert_eq!(roles(&again), [Err(ErrorKind::Unknown); 6]);
-    assert_roles(&table(world).run_many(&keys, responses), &keys, Role::Led);
+    let requests = keys.iter().map(|key| careful.request(key).recover());
+    let Ok(recovered) = careful.try_run_many(requests, |places| {
+        Ok::<_, Infallible>(places.iter().map(|at| response(&keys[*at])).collect())
+    });
+    assert_roles(&recovered, &keys, Role::Led);
 }
 
 fn lost_replies_repeat_no_work(world: &World) {

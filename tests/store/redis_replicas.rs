@@ -46,7 +46,7 @@ fn release_waits_for_the_replica() {
 #[test]
 fn unconfirmed_claims_are_withdrawn_without_delay() {
     const ORDERS: usize = 100;
-    let primary = Server::start(&[]);
+    let primary = Server::start(&["--appendonly", "yes", "--appendfsync", "no"]);
     let table = IdempotencyTable::builder().at_most_once().store_timeout(Duration::from_secs(1));
     let table = eventually_slow("a table", || {
         table.clone().open(&format!("{}?replicas=1&max_connections={ORDERS}", primary.url())).ok()

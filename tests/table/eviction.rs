@@ -170,18 +170,6 @@ fn at_most_once_rejects_eviction_by_popularity() {
 }
 
 #[test]
-fn full_table_with_at_most_once_warns_once() {
-    let warnings = |table: &Table, keys| logs::count_during("is full", || _ = request(table, keys));
-    for capacity in [10, CAPACITY] {
-        let table = builder(capacity).at_most_once().build();
-        assert_eq!(warnings(&table, 0..capacity), 0);
-        assert_eq!(warnings(&table, capacity..capacity + 1), 1);
-        assert_eq!(warnings(&table, capacity..2 * capacity), 0);
-    }
-    assert_eq!(warnings(&builder(10).build(), 0..20), 0);
-}
-
-#[test]
 fn max_bytes_without_a_weigher_warns() {
     let warnings = |builder: Builder<_, _>| logs::count_during("weigher", || drop(builder.build()));
     assert_eq!(warnings(builder(10).max_bytes(1 << 20)), 1);

@@ -85,7 +85,8 @@ fn mismatch_comes_before_timeout() {
 
 #[test]
 fn mismatch_comes_before_unknown_and_recovery() {
-    let table: Table = DedupTable::builder().on_lease_expired(OnLeaseExpired::Hold).build();
+    let table: Table =
+        DedupTable::builder().on_lease_expired(OnLeaseExpired::Hold).completed_ttl(LONG).build();
     drop(table.begin("k").lead());
     assert_eq!(ErrorKind::Mismatch, kind(table.request("k").fingerprint(b"a").begin()));
     let request = table.request("k").recover().fingerprint(b"a");

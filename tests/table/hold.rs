@@ -96,8 +96,11 @@ fn renewal_ends_the_unknown_state() {
 #[test]
 fn expired_recovery_offer_still_requires_recover() {
     let offer = Duration::from_millis(1);
-    let table: Table =
-        DedupTable::builder().on_lease_expired(OnLeaseExpired::Hold).offer(offer).build();
+    let table: Table = DedupTable::builder()
+        .on_lease_expired(OnLeaseExpired::Hold)
+        .completed_ttl(LONG)
+        .offer(offer)
+        .build();
     let lead = table.begin("k").lead();
     let recovering = follower(table.request("k").recover().try_begin());
     drop(lead);
@@ -127,7 +130,11 @@ fn offer_after_cancel_does_not_block_the_key() {
 /// Reclaiming the flight would let the next caller repeat work that may still be running.
 #[test]
 fn expired_leader_is_not_reclaimed() {
-    let table = Table::builder().on_lease_expired(OnLeaseExpired::Hold).max_in_flight(1).build();
+    let table = Table::builder()
+        .on_lease_expired(OnLeaseExpired::Hold)
+        .completed_ttl(LONG)
+        .max_in_flight(1)
+        .build();
     let late = table.request("a").lease(Duration::ZERO).begin().lead();
     assert_eq!(ErrorKind::Overloaded, kind(table.begin("b")));
     assert_eq!(ErrorKind::Unknown, kind(table.begin("a")));

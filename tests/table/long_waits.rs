@@ -101,10 +101,3 @@ fn short_wait_is_not_logged() {
         assert_eq!(lines_with("in-time"), [""; 0]);
     });
 }
-
-#[test]
-fn at_most_once_without_a_ttl_logs_a_warning() {
-    drop(table());
-    drop(Table::builder().at_most_once().build());
-    assert!(!lines_with("at_most_once but no TTL").is_empty());
-}

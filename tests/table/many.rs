@@ -111,7 +111,7 @@ impl Hasher for Plain {
 
 #[test]
 fn work_that_fails_abandons_its_keys() {
-    let table = Table::builder().on_lease_expired(OnLeaseExpired::Hold).build();
+    let table = Table::builder().on_lease_expired(OnLeaseExpired::Hold).completed_ttl(LONG).build();
     assert!(
         catch_unwind(AssertUnwindSafe(|| table.run_many(&[1], |_| panic!("on purpose")))).is_err()
     );

@@ -12,7 +12,7 @@ use onceflight::{Begin, Builder, DedupTable, ErrorKind, Follower, Lead, OnLeaseE
 use crate::support::*;
 
 fn hold_builder() -> Builder<String, u64> {
-    DedupTable::builder().on_lease_expired(OnLeaseExpired::Hold)
+    DedupTable::builder().on_lease_expired(OnLeaseExpired::Hold).completed_ttl(LONG)
 }
 
 /// Waits until the follower is offered the lead, without accepting it.

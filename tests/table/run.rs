@@ -112,7 +112,8 @@ fn panic_propagates_and_one_follower_takes_over() {
 
 #[test]
 fn a_panic_under_hold_leaves_the_outcome_unknown() {
-    let table: Table = DedupTable::builder().on_lease_expired(OnLeaseExpired::Hold).build();
+    let table: Table =
+        DedupTable::builder().on_lease_expired(OnLeaseExpired::Hold).completed_ttl(LONG).build();
     let panics = || table.run("k", || std::panic::resume_unwind(Box::new(())));
     assert!(catch_unwind(AssertUnwindSafe(panics)).is_err());
     assert_eq!(ErrorKind::Unknown, kind(table.run("k", || 1)));

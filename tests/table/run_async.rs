@@ -45,7 +45,7 @@ fn callers_share_work_and_value_is_cached() {
 
 #[test]
 fn work_continues_when_its_caller_is_dropped() {
-    let table = Table::builder().at_most_once().build();
+    let table = Table::builder().at_most_once().completed_ttl(LONG).build();
     let (remote, work) = work();
     let leader = Task::waiting(table.run_async("k", work));
     let [second, mut third] = [(); 2].map(|()| Task::waiting(table.run_async("k", unused())));
@@ -158,7 +158,7 @@ fn a_caller_that_expects_another_error_does_the_work_itself() {
 
 #[test]
 fn at_most_once_repeats_no_work_that_failed_or_was_dropped() {
-    let table = Table::builder().at_most_once().build();
+    let table = Table::builder().at_most_once().completed_ttl(LONG).build();
     let (remote, work) = work();
     let mut leader = Task::waiting(table.try_run_async("failed", work));
     let mut other = Task::waiting(table.try_run_async("failed", unused()));

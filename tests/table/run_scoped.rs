@@ -188,7 +188,7 @@ fn error_is_shared_and_not_cached() {
 
 #[test]
 fn at_most_once_repeats_no_work_that_failed_or_was_dropped() {
-    let table = Table::builder().at_most_once().build();
+    let table = Table::builder().at_most_once().completed_ttl(LONG).build();
     block_on(table.try_run_async_scoped("failed", ready(Err("no answer")))).unwrap_err();
     drop(Task::waiting(table.run_async_scoped("dropped", pending())));
     for key in ["failed", "dropped"] {

@@ -135,11 +135,12 @@ fn refresh_runs_as_tokio_task() {
 
 #[test]
 fn at_most_once_rejects_stale_options() {
-    let table = Table::builder().at_most_once().build();
+    let table = Table::builder().at_most_once().completed_ttl(LONG).build();
     let refused = table.request("k").stale_for(LONG).begin().unwrap_err();
     assert!(refused.kind() == ErrorKind::Invalid && refused.to_string().contains("at_most_once"));
     assert!(matches!(table.begin("k"), Ok(Begin::Lead(_))));
-    let build = || drop(Table::builder().at_most_once().stale_for(LONG).build());
+    let build =
+        || drop(Table::builder().at_most_once().completed_ttl(LONG).stale_for(LONG).build());
     assert!(std::panic::catch_unwind(build).is_err());
 }
 

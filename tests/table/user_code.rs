@@ -231,7 +231,7 @@ fn reclaimed_flights_may_call_back() {
 #[test]
 fn an_unknown_flight_may_call_back() {
     scenario(|probe| {
-        let table = probe.table(|b| b.on_lease_expired(OnLeaseExpired::Hold));
+        let table = probe.table(|b| b.on_lease_expired(OnLeaseExpired::Hold).completed_ttl(LONG));
         drop(table.begin(&probe.reentrant(1)).lead());
         assert_eq!(ErrorKind::Unknown, kind(table.begin(&probe.reentrant(1))));
         table.forget(&probe.reentrant(1)).unwrap();

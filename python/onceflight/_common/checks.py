@@ -69,8 +69,19 @@ def flag(name: str, value: Any) -> bool:
     return bool(value)
 
 
+def no_memory_limits(max_completed: Any, max_completed_bytes: Any, weigher: Any) -> None:
+    """Rejects the limits that a store would ignore."""
+    limits = {"max_completed": max_completed, "max_completed_bytes": max_completed_bytes, "weigher": weigher}
+    for name, value in limits.items():
+        if value is not None:
+            raise InvalidArgument(
+                f"{name} applies only to in-memory tables; remove the option, and limit the size of a store with "
+                "completed_ttl"
+            )
+
+
 def at_most_once(value: Any, on_lease_expired: Any) -> Any:
-    """Returns the effective ``on_lease_expired``. ``at_most_once=True`` means ``on_lease_expired="hold"``."""
+    """Returns the effective ``on_lease_expired``. ``at_most_once=True`` implies ``on_lease_expired="hold"``."""
     if value is None or not flag("at_most_once", value):
         return on_lease_expired
     if on_lease_expired == "take_over":

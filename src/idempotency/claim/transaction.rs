@@ -25,7 +25,9 @@ pub(crate) fn claim_in_transaction(
     loop {
         // The claim doesn't request a notification, because the subscription would be recorded
         // inside the transaction, where no other connection could see it.
-        let claimed = writer.claim(&request.key, &request.claim(permit, false))?;
+        let claim = request.claim(permit, false);
+        let read = || table.store.read(&request.key, table.driver.deadline());
+        let claimed = request.send_claim(writer, &request.key, &claim, read)?;
         // The deadline starts now, because the claim may have waited for another transaction.
         let is_reviewed = request.hook.as_ref().is_some_and(|hook| hook.reviews_claims());
         let deadline = clock::instant_after(if is_reviewed {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock;
-use crate::platform::sync::AtomicU64;
+use crate::platform::sync::{AtomicBool, AtomicU64};
 
 /// Minimum time between two warnings about an overload.
 const OVERLOAD_WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -18,9 +18,20 @@ pub(crate) struct StoreHealth {
     failing_since: AtomicU64,
     /// The earliest time of the next warning about an overload.
     next_overload_warning: AtomicU64,
+    has_warned_of_rejection: AtomicBool,
 }
 
 impl StoreHealth {
+    /// Records a failed check of the store's durability. The first rejection is logged, because an
+    /// HTTP server tells its clients only that it is unavailable. The caller must not hold a lock.
+    pub fn record_failed_check(&self, error: &Error) {
+        if error.kind() != ErrorKind::Invalid {
+            self.record::<()>(&Err(error.clone()));
+        } else if !self.has_warned_of_rejection.swap(true, Ordering::Relaxed) {
+            log::warn!(target: "onceflight", "new keys are rejected: {error}");
+        }
+    }
+
     /// Records the result of a store call. The caller must not hold a lock, because this method
     /// calls the logger, which is user code.
     pub fn record<T>(&self, result: &Result<T, Error>) {

@@ -140,6 +140,10 @@ impl MemoryRow {
     pub fn abandon(&mut self) {
         self.held.token = Token::NOBODY;
         self.lease_until = clock::now();
+        // The retention of a lead with an endless lease starts now.
+        if self.expires == NEVER {
+            self.expires = after(self.keep);
+        }
     }
 
     /// Starts a new lease now, and updates the expiry accordingly.

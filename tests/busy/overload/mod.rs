@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use test_support::polling::{MAX_WAIT, wait_until};
 use test_support::proxy::Proxy;
-use test_support::servers::Servers;
+use test_support::servers::{Servers, accepting_volatile};
 use test_support::{TempDir, temp_dir};
 
 use crate::deployment::Disk;
@@ -217,7 +217,8 @@ impl SlowStore {
                 let url = servers.url.split(',').next().unwrap();
                 let (mut relays, relayed_url) = Proxy::for_url(url);
                 let relay = (relays.remove(0), Duration::from_millis(round_trip_ms));
-                (url.into(), format!("{relayed_url}?max_connections={connections}"), Some(relay))
+                let slow_url = format!("{relayed_url}?max_connections={connections}");
+                (accepting_volatile(url), accepting_volatile(&slow_url), Some(relay))
             }
         };
         let disk = Disk::new(SYNC_TIME);

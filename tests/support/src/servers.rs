@@ -8,6 +8,16 @@ use std::process::{Command, Stdio};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/servers.sh");
 
+/// Returns a test server's URL in a form that `at_most_once` accepts. Only Memcached needs a
+/// parameter, because the Redis servers of the script have `appendonly`.
+pub fn accepting_volatile(url: &str) -> String {
+    if !url.starts_with("memcached") {
+        return url.into();
+    }
+    let separator = if url.contains('?') { '&' } else { '?' };
+    format!("{url}{separator}volatile=allow")
+}
+
 /// The servers of one store, which are stopped on drop.
 pub struct Servers {
     dir: PathBuf,

@@ -40,7 +40,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use onceflight::store::{RecordKey, Store};
+use onceflight::store::{RecordKey, RecordState, Store};
 use onceflight::{Error, ErrorKind, Response};
 
 use crate::command::CommandError;
@@ -66,6 +66,20 @@ const CONTENTION_TIMEOUT: Duration = Duration::from_secs(60);
 struct Slot {
     store: Arc<dyn Store>,
     key: RecordKey,
+}
+
+impl Slot {
+    /// Rejects a job without a record if the store would lose its new one.
+    fn check_durability(&self, deadline: Instant) -> Result<(), Error> {
+        match self.store.check_durability(&self.key, deadline) {
+            Err(rejection) if rejection.kind() == ErrorKind::Invalid => {
+                let record = self.store.read(&self.key, deadline)?;
+                let is_new = record.is_none_or(|record| record.state == RecordState::Released);
+                if is_new { Err(rejection) } else { Ok(()) }
+            }
+            checked => checked,
+        }
+    }
 }
 
 pub fn run(options: Options) -> Result<ExitCode, CommandError> {

@@ -28,6 +28,10 @@ if watched == '1' then
   redis.pcall('PUBLISH', CHANNEL, sub(KEYS[1], -32))
 end
 if mode == 'abandon' then
+  local ends, keep = struct.unpack('<i8i8', found, 48)
+  if ends < 0 and keep >= 0 then -- The retention of a lead with an endless lease starts now.
+    redis.call('PEXPIRE', KEYS[1], math.ceil(keep / 1000) + 1 + GRACE)
+  end
   -- Clearing the token stops a renewal that is still in flight from reviving the lead.
   local time = redis.call('TIME')
   local ended = struct.pack('<i8', time[1] * 1000000 + time[2])

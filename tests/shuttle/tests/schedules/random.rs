@@ -13,12 +13,14 @@ use crate::harness::{
 /// Three threads each perform three random operations on two keys while time advances. None hangs,
 /// each outcome is counted once, and nothing leaks.
 fn random_operations(policy: OnLeaseExpired) {
+    // With `Hold`, flights count as results, so a capacity of 1 would allow only one flight.
+    let capacity = if policy == OnLeaseExpired::Hold { 2 } else { 1 };
     let fixture = Fixture::new(|table| {
         table
             .lease(SECOND)
             .offer(SECOND)
             .completed_ttl(SECOND)
-            .max_completed(1)
+            .max_completed(capacity)
             .max_in_flight(2)
             .on_lease_expired(policy)
     });

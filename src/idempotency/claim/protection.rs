@@ -1,0 +1,93 @@
+//! The two checks that keep `at_most_once` true beyond the request that has set it.
+//!
+//! - A request with the option gets no new key from a store that would lose it in a restart.
+//! - A request without the option does not take over a key that another one has blocked. The store
+//!   cannot tell such a claim from a recovery, so the request first claims without taking over, and
+//!   reads the record only if its leader turns out to be lost.
+
+use std::time::{Duration, Instant};
+
+use crate::error::{Error, ErrorKind};
+use crate::idempotency::hook::{RecordWriter, StoreWriter};
+use crate::idempotency::request::{ClaimRequest, PERMANENT_TTL};
+use crate::store::{Claim, Claimed, Record, RecordKey, RecordState, Store};
+
+impl ClaimRequest {
+    /// Returns whether this request may start a new key only in a durable store. A recovery or a
+    /// lock accepts an earlier attempt, so it does not rely on the store to remember one.
+    pub(super) fn needs_durable_store(&self) -> bool {
+        self.is_at_most_once_set && !self.may_take_over()
+    }
+
+    /// Rejects a new key if the store would lose it. A key that the store already has is still
+    /// replayed, followed or reported as blocked.
+    pub(super) fn check_durability(
+        &self,
+        store: &dyn Store,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        if !self.needs_durable_store() {
+            return Ok(());
+        }
+        match store.check_durability(&self.key, deadline) {
+            Err(rejection) if rejection.kind() == ErrorKind::Invalid => {
+                let record = store.read(&self.key, deadline)?;
+                let is_new = record.is_none_or(|record| record.state == RecordState::Released);
+                if is_new { Err(rejection) } else { Ok(()) }
+            }
+            checked => checked,
+        }
+    }
+
+    /// Returns whether this request must read a lost lead's record before it takes over.
+    ///
+    /// A request whose TTL or lease is endless reads nothing. A store may hold lost leads of such
+    /// requests that never expire, and they look the same as blocked keys.
+    pub(super) fn reads_before_takeover(&self) -> bool {
+        let is_endless = self.ttl >= PERMANENT_TTL || self.lease.is_none();
+        !(self.recover || self.at_most_once || is_endless)
+    }
+
+    /// Returns whether this request may not take over from the record's leader, once that is lost.
+    pub(super) fn is_blocked_by(&self, record: &Record) -> bool {
+        let is_protected = record.state == RecordState::InProgress && record.expires_in.is_none();
+        !self.may_take_over() || self.reads_before_takeover() && is_protected
+    }
+
+    /// Returns `claim` as it is first sent.
+    pub(super) fn first_claim<'c>(&self, claim: &Claim<'c>) -> Claim<'c> {
+        Claim { take_over: claim.take_over && !self.reads_before_takeover(), ..*claim }
+    }
+
+    /// Sends `claim` through `writer`, without taking over a blocked key. `read` returns the key's
+    /// committed record.
+    pub(crate) fn send_claim(
+        &self,
+        writer: &mut dyn RecordWriter,
+        key: &RecordKey,
+        claim: &Claim<'_>,
+        read: impl FnOnce() -> Result<Option<Record>, Error>,
+    ) -> Result<Claimed, Error> {
+        let claimed = writer.claim(key, &self.first_claim(claim))?;
+        if !(matches!(claimed, Claimed::Unknown) && self.reads_before_takeover()) {
+            return Ok(claimed);
+        }
+        match read()?.filter(|record| self.is_blocked_by(record)) {
+            Some(record) if record.lease_left == Some(Duration::ZERO) => Ok(Claimed::Unknown),
+            // Another caller has just started to recover the key.
+            Some(_) => writer.claim(key, &self.first_claim(claim)),
+            None => writer.claim(key, claim),
+        }
+    }
+
+    /// Like [`send_claim`](Self::send_claim), for the request's own key outside of a transaction.
+    pub(super) fn send_to_store(
+        &self,
+        store: &dyn Store,
+        claim: &Claim<'_>,
+        deadline: Instant,
+    ) -> Result<Claimed, Error> {
+        let writer = &mut StoreWriter { store, deadline };
+        self.send_claim(writer, &self.key, claim, || store.read(&self.key, deadline))
+    }
+}
