@@ -24,9 +24,8 @@ def query(region: str) -> int:
     return 1000 * len(region)
 
 
-# A background refresh is safe because `query` doesn't depend on the request. If it used the request's database session,
-# this would need background=False.
-@dedupe(table, ttl=FRESH_FOR, stale_for=24 * 3600)
+# The refresh runs in the background, after the request, so `query` must not use the request's database session.
+@dedupe(table, scope="dashboard.sales", ttl=FRESH_FOR, stale_for=24 * 3600)
 def sales(region: str) -> Dict[str, Any]:
     return {"region": region, "sales": query(region), "as of": datetime.now().isoformat(timespec="seconds")}
 

@@ -110,7 +110,9 @@ class Stored(Sqlite, unittest.TestCase):
     def test_renamed_field_is_computed_again_only_with_the_default_key(self):
         model = functools.partial(pydantic.create_model, "Line", __module__=__name__)
         for options, expected in (({}, "Rome"), ({"key": str}, None)):
-            load = dedupe(self.table(), scope=self.key(), **options)(lambda day: [Line(town="Rome", city="Rome")])
+            load = dedupe(self.table(completed_ttl=60), scope=self.key(), **options)(
+                lambda day: [Line(town="Rome", city="Rome")]
+            )
             with mock.patch.dict(globals(), Line=model(town=(str, None))):
                 load("May")
             with mock.patch.dict(globals(), Line=model(city=(str, None))):

@@ -35,14 +35,14 @@ class Report:
     total: Total
 
 
-@dedupe(table)
+@dedupe(table, scope="report", ttl=3600)
 def report(query, unit=Unit.EUR):
     os.write(1, b"report-%d\n" % query.month)
     return Report(query, Total(100, unit))
 
 
 class Shop:
-    @dedupe(table, key=lambda self, month: month)
+    @dedupe(table, key=lambda self, month: month, scope="sales")
     def sales(self, month):
         os.write(1, b"sales-%d\n" % month)
         return Total(month, Unit.EUR)

@@ -285,7 +285,7 @@ async def cancelled_tasks(table):
 @use_in_task
 async def task_with_a_refresh(table):
     for _ in range(2):
-        await table.aio.run("k", load, renew_before=TTL)
+        await table.aio.run("k", load, renew_before=TTL, background=True)
     await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
 
 

@@ -384,6 +384,10 @@ class EvictScope(Sqlite, unittest.TestCase):
         self.assertEqual(once(table, scope="embed", version=2)(lambda text: "new")("tea"), "new")
 
 
+def suggested_scope(error):
+    return str(error).split("scope='")[1].split("'")[0]
+
+
 class OverAStore(Sqlite, unittest.TestCase):
     def test_generated_module_name_warns(self):
         table = self.table()
@@ -391,7 +395,6 @@ class OverAStore(Sqlite, unittest.TestCase):
             ("prefix_3f2a_sales", "dags/sales.py", 1),
             ("dags.sales", "dags/sales.py", 0),
             ("dags", "dags/__init__.py", 0),
-            ("__main__", "dags/sales.py", 0),
         ):
             names = {"__name__": module, "__file__": file}
             exec("def load(day): pass", names)
@@ -435,17 +438,32 @@ class OverAStore(Sqlite, unittest.TestCase):
                 release.set()
         self.assertEqual(([check.daemon for check in checks], hook.called), ([True], False))
 
-    def test_instances_sharing_results_warn(self):
-        class Shop:
-            @dedupe(self.table(), key=lambda self, order: order, scope=None)
-            def pay(self, order):
-                return "paid"
+    def test_method_whose_key_ignores_the_instance_requires_a_scope(self):
+        def shop_class(**options):
+            class Shop:
+                @dedupe(table, key=lambda self, order: order, **options)
+                def pay(self, order):
+                    return "paid again"
 
-        shop = Shop()
-        shop.pay("7"), shop.pay("7")
-        with self.assertWarnsRegex(RuntimeWarning, "objects of type Shop share the results of pay") as caught:
-            Shop().pay("7")
-        self.assertEqual(caught.filename, __file__)
+            return Shop
+
+        table = self.table()
+        with self.assertRaisesRegex(TypeError, "Shop.pay would share.*instances") as caught:
+            shop_class()().pay("7")
+        scope = suggested_scope(caught.exception)
+        self.assertEqual(scope, f"{__name__}.{shop_class().pay.__qualname__}")
+        table.run(f"{scope}\0007", lambda: "paid")
+        self.assertEqual(shop_class(scope=scope)().pay("7"), "paid")
+
+    def test_class_method_whose_key_ignores_the_class_rejects_only_subclasses(self):
+        class Shop:
+            @classmethod
+            @dedupe(self.table(), key=lambda cls, month: month)
+            def report(cls, month):
+                return cls.__name__
+
+        self.assertEqual(Shop.report("May"), "Shop")
+        self.assertRaisesRegex(TypeError, "subclasses", type("Stall", (Shop,), {}).report, "May")
 
     def test_ambiguous_function_requires_a_scope(self):
         table = self.table()
@@ -468,20 +486,23 @@ class OverAStore(Sqlite, unittest.TestCase):
         table = self.table()
         with self.assertRaises(TypeError) as caught:
             once(table)(client("ann"))
-        name = str(caught.exception).split("scope='")[1].split("'")[0]
+        name = suggested_scope(caught.exception)
         table.run(f"{name}\0007", lambda: "stored by name")
         self.assertEqual(once(table, scope=name)(client("ann"))(7), "stored by name")
 
-    def test_child_processes_share_the_results_of_main(self):
+    def test_function_of_a_script_requires_a_scope(self):
         table = self.table()
+        table.run("__main__.pay\0007", lambda: "paid")
         for module in ("__main__", "__mp_main__"):  # A child of multiprocessing uses the second name.
 
             def pay(number):
-                return f"{number} is paid"
+                return "paid again"
 
             pay.__module__, pay.__qualname__ = module, "pay"
-            self.assertEqual(once(table)(pay)(7), "7 is paid")
-        self.assertEqual(table.stats().leads, 1)
+            with self.assertRaisesRegex(TypeError, "every script's module") as caught:
+                once(table)(pay)
+            self.assertEqual(once(table, scope=suggested_scope(caught.exception))(pay)(7), "paid")
+            self.assertEqual(once(Table())(pay)(7), "paid again")
 
     def test_unambiguous_function_needs_no_scope(self):
         table = self.table()

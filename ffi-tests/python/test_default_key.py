@@ -82,7 +82,12 @@ def random_maker(rng, depth):
 def counting(table, fn):
     """Returns a decorated function with the signature of ``fn`` that numbers its executions."""
     numbers = itertools.count(1)
-    return dedupe(table, scope=f"function {id(fn)}")(functools.wraps(fn)(lambda *_, **__: next(numbers)))
+
+    def count(*_, **__):
+        return next(numbers)
+
+    count.__signature__ = inspect.signature(fn)
+    return dedupe(table, scope=f"function {id(fn)}", ttl=60)(count)
 
 
 class Functions(Sqlite, unittest.TestCase):
@@ -124,7 +129,7 @@ class Functions(Sqlite, unittest.TestCase):
         values += [re.compile("a"), re.compile(b"a"), re.compile("a", re.I), "a"]
         for table, options in itertools.product((Table(completed_ttl=60), self.table()), ({}, {"key": lambda it: it})):
             numbers = itertools.count(1)
-            load = dedupe(table, scope="load", **options)(lambda value: next(numbers))
+            load = dedupe(table, scope="load", ttl=60, **options)(lambda value: next(numbers))
             self.assertEqual([load(value) for value in values * 2], list(range(1, len(values) + 1)) * 2)
 
     def test_objects_that_their_names_do_not_identify_are_rejected(self):
@@ -205,12 +210,12 @@ class Functions(Sqlite, unittest.TestCase):
     def test_stored_key_format_is_stable(self):
         table = self.table()
         table.run(b"load\0\xffargs:ward=2:4Bbeds=6:\xffint:7since=5:\xffNone", lambda: "stored")
-        self.assertEqual(dedupe(table, scope="load")(lambda ward, beds, since=None: "new")("4B", 7), "stored")
+        self.assertEqual(dedupe(table, scope="load", ttl=60)(lambda ward, beds, since=None: "new")("4B", 7), "stored")
 
     def test_reordered_parameters_do_not_reuse_results(self):
         table = self.table()
-        self.assertEqual(dedupe(table, scope="minus")(lambda a, b: a - b)(3, 1), 2)
-        self.assertEqual(dedupe(table, scope="minus")(lambda b, a: a - b)(3, 1), -2)
+        self.assertEqual(dedupe(table, scope="minus", ttl=60)(lambda a, b: a - b)(3, 1), 2)
+        self.assertEqual(dedupe(table, scope="minus", ttl=60)(lambda b, a: a - b)(3, 1), -2)
 
     def test_unsupported_argument_error_names_the_parameter(self):
         load = counting(Table(completed_ttl=60), lambda day, connection=MISSING: None)
@@ -237,6 +242,16 @@ class Functions(Sqlite, unittest.TestCase):
     def test_at_most_once_requires_a_key(self):
         self.assertRaisesRegex(TypeError, "needs key=.*at_most_once", dedupe(self.table(at_most_once=True)), len)
 
+    def test_store_requires_a_ttl(self):
+        self.assertRaisesRegex(TypeError, "needs ttl=.*86400.*ttl=0", dedupe(self.table()), len)
+        table = self.table()
+        table.run(b"load\0\xffargs:", lambda: "stored")
+        self.assertEqual(dedupe(table, scope="load", ttl=86400)(lambda: "new")(), "stored")
+        for table, options in ((self.table(), {"ttl": 0}), (self.table(completed_ttl=0), {})):
+            numbers = itertools.count()
+            load = dedupe(table, scope="balance", **options)(lambda: next(numbers))
+            self.assertEqual([load(), load()], [0, 1])
+
     def test_bare_decorator_asks_for_a_table(self):
         self.assertRaisesRegex(TypeError, r"@dedupe\(table\)", dedupe, lambda: None)
 
@@ -251,7 +266,7 @@ class FailureInAnotherProcess(Sqlite, unittest.TestCase):
             raise LookupError("in the follower")
 
         def lead(item):
-            followers.append(Thread(call, dedupe(self.table(), scope=scope, **options), fail))
+            followers.append(Thread(call, dedupe(self.table(), scope=scope, ttl=60, **options), fail))
             time.sleep(head_start)
             raise LookupError("in the leader")
 
@@ -259,7 +274,7 @@ class FailureInAnotherProcess(Sqlite, unittest.TestCase):
         for attempt in range(10):
             scope, followers, head_start = self.key(), [], 0.02 * 2**attempt
             with mock.patch.object(stored, "read", wraps=stored.read) as read:
-                self.assertRaises(LookupError, dedupe(self.table(), scope=scope, **options)(lead), "tea")
+                self.assertRaises(LookupError, dedupe(self.table(), scope=scope, ttl=60, **options)(lead), "tea")
                 with self.assertRaises(Exception) as raised:
                     followers[0].result()
             if read.called:
@@ -333,7 +348,7 @@ class Methods(Sqlite, unittest.TestCase):
         self.assertEqual(Point(2).scaled(2), [4])
 
     def test_method_over_a_store_requires_a_key(self):
-        decorate = dedupe(self.table())
+        decorate = dedupe(self.table(), ttl=60)
         self.assertRaisesRegex(TypeError, "needs key=.*method", decorate, Stock.level.__wrapped__)
         decorate(Stock.rate.__wrapped__)
 

@@ -64,11 +64,7 @@ atexit.register(exiting.set)
 module_check.EXIT_TIMEOUT = 600
 module_check._check = lambda *_: exiting.wait() and Table(sys.argv[1]).run("check", lambda: print("checked"))
 
-@dedupe(Table(sys.argv[1]), key=str)
-def load(day):
-    pass
-
-load("Monday")
+dedupe(Table(sys.argv[1]), key=str)(len)("Monday")
 """
 
 

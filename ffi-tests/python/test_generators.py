@@ -121,11 +121,25 @@ class Threads(Sqlite, unittest.TestCase):
 
     def test_outdated_list_is_returned_immediately(self):
         table = Table(completed_ttl=LONG, renew_before=LONG)
-        stream = chat(table, model := Model("old", None))
+        stream = dedupe(table)(model := Model("old", None))
         self.assertEqual([list(stream("k")) for _ in range(3)], [["old"]] * 3)
         model.feed("new", None, "new", None)
         until(lambda: table.stats().in_flight == 0 and model.calls == 2, "the renewal")
         self.assertEqual(list(stream("k")), ["new"])
+
+    def test_reader_waits_for_its_refresh_with_an_explicit_key(self):
+        for table in (Table(), self.table()):
+            stream = chat(table, model := Model("old", "list", None), ttl=LONG, renew_before=LONG)
+            list(stream("k"))
+            with ThreadPoolExecutor(1) as pool:
+                refresher = pool.submit(list, stream("k"))
+                until(lambda: model.calls == 2, "the refresh")
+                self.assertEqual(list(stream("k")), ["old", "list"])
+                model.feed("new", "list", None)
+                self.assertEqual(refresher.result(), ["new", "list"])
+            model.feed("partial", OSError("no model"))
+            with self.assertLogs("onceflight"):
+                self.assertEqual(list(stream("k")), ["new", "list"])
 
     def test_call_options_apply(self):
         model = Model([1])
@@ -234,6 +248,12 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
             for word in ("is ready", None):
                 self.words.put_nowait(word)
             self.assertEqual((await other, self.calls), (["Tea", "is ready"], 1))
+
+    async def test_reader_waits_for_its_refresh_with_an_explicit_key(self):
+        stream = self.chat(Table(completed_ttl=LONG, renew_before=LONG))
+        for word in ("old", "new"):
+            self.words.put_nowait(word), self.words.put_nowait(None)
+            self.assertEqual([word async for word in stream("tea?")], [word])
 
     async def test_idle_producer_is_cancelled_with_its_last_reader(self):
         table = Table()

@@ -120,7 +120,7 @@ class Cases(Hangs):
         self.addCleanup(wait_for_refreshes)
         self.addCleanup(work.release.set)
         table.run(key, lambda: "old", ttl=LONG, renew_before=LONG)
-        self.assertEqual(table.run(key, work, ttl=LONG, renew_before=LONG), "old")
+        self.assertEqual(table.run(key, work, ttl=LONG, renew_before=LONG, background=True), "old")
         self.assertTrue(work.has_started.wait(PATIENCE))
 
     def test_hung_refresh_is_logged_when_callers_wait_for_it(self):
@@ -132,7 +132,7 @@ class Cases(Hangs):
     def test_hung_refresh_is_replaced_after_its_limit(self):
         table, key, work = self.table(**self.limit), self.key(), Work(self)
         self.hang_refresh(table, key, work)
-        until(lambda: table.run(key, work, ttl=LONG, renew_before=LONG, background=False) == "done")
+        until(lambda: table.run(key, work, ttl=LONG, renew_before=LONG) == "done")
 
     def test_callers_that_get_a_stale_result_do_not_count(self):
         table, key, work = self.table(), self.key(), Work(self)

@@ -20,6 +20,7 @@ from stores import Sqlite, on_every_store
 from support import Thread, until, until_waiting
 
 ALWAYS_STALE = {"ttl": LONG, "renew_before": LONG}
+IN_BACKGROUND = {**ALWAYS_STALE, "background": True}
 
 
 class Cases:
@@ -33,7 +34,7 @@ class Cases:
             results.append(Thread(load).result() if results else "first")
             return threading.get_ident(), len(results)
 
-        load = self.decorated(query, background=False, **ALWAYS_STALE)
+        load = self.decorated(query, **ALWAYS_STALE)
         me = threading.get_ident()
         self.assertEqual([load(), load(), results], [(me, 1), (me, 2), ["first", (me, 1)]])
 
@@ -47,15 +48,25 @@ class Cases:
             return len(tasks)
 
         async def main():
-            load = self.decorated(query, background=False, **ALWAYS_STALE)
+            load = self.decorated(query, **ALWAYS_STALE)
             self.assertEqual([await load() for _ in range(4)], [1, 2, 2, 4])
             self.assertEqual(set(tasks), {asyncio.current_task()})
 
         with self.assertLogs("onceflight"):
             asyncio.run(main())
 
+    def test_refreshes_of_run_read_a_loops_variable_in_time(self):
+        table, keys = self.table(), [self.key() for _ in range(3)]
+        rounds = [[table.run(key, lambda: [key, number], **ALWAYS_STALE) for key in keys] for number in range(2)]
+        self.assertEqual(rounds[1], [[key, 1] for key in keys])
+
+        async def refresh_in_task():
+            return [await table.aio.run(key, lambda: asyncio.sleep(0, [key, 2]), **ALWAYS_STALE) for key in keys]
+
+        self.assertEqual(asyncio.run(refresh_in_task()), [[key, 2] for key in keys])
+
     def test_failed_foreground_refresh_returns_the_old_result(self):
-        load = self.decorated(Query("old", OSError("no database"), "new"), background=False, **ALWAYS_STALE)
+        load = self.decorated(Query("old", OSError("no database"), "new"), **ALWAYS_STALE)
         with self.assertLogs("onceflight") as log:
             self.assertEqual([load(), load(), load()], ["old", "old", "new"])
         self.assertIn("no database", str(log.output))
@@ -68,7 +79,7 @@ class Cases:
             raise OSError("no database")
 
         calls = itertools.count()
-        load = self.decorated(query, ttl=0.2, renew_before=0.2, background=False)
+        load = self.decorated(query, ttl=0.2, renew_before=0.2)
         self.assertEqual(load(), "old")
         self.assertRaises(OSError, load)
 
@@ -82,30 +93,28 @@ class Cases:
 
         table.run(key, lambda: "old", ttl=0.001, stale_for=LONG)
         with self.assertLogs("onceflight"):
-            until(
-                lambda: table.run(key, refresh, ttl=LONG, stale_for=LONG, background=False) and followers, "a refresh"
-            )
+            until(lambda: table.run(key, refresh, ttl=LONG, stale_for=LONG) and followers, "a refresh")
         self.assertRaises(OSError, followers[0].result)
 
     def test_refresh_with_a_ttl_of_zero_leaves_the_old_result(self):
         table, key = self.table(completed_ttl=LONG, renew_before=LONG), self.key()
         table.run(key, lambda: "old")
-        self.assertEqual(table.run(key, lambda: "not cached", ttl=0, background=False), "not cached")
-        self.assertEqual(table.run(key, lambda: "new"), "old")
+        self.assertEqual(table.run(key, lambda: "not cached", ttl=0), "not cached")
+        self.assertEqual(table.run(key, lambda: "new", background=True), "old")
         wait_for_refreshes()
 
     def test_uncacheable_refresh_leaves_the_old_result(self):
-        load = self.decorated(Query("old", iter([]), OSError()), background=False, **ALWAYS_STALE)
+        load = self.decorated(Query("old", iter([]), OSError()), **ALWAYS_STALE)
         with self.assertLogs("onceflight"):
             self.assertEqual([load(), list(load()), load()], ["old", [], "old"])
 
     def test_refresh_threads_are_bounded(self):
         table, keys, query = self.table(), [self.key() for _ in range(5)], Query()
         for key in keys:
-            table.run(key, lambda: "old", **ALWAYS_STALE)
+            table.run(key, lambda: "old", **IN_BACKGROUND)
         with mock.patch.object(background, "_slots", Slots(2)):
             for batch in (keys, keys[2:]):
-                self.assertEqual({table.run(key, query, **ALWAYS_STALE) for key in batch}, {"old"})
+                self.assertEqual({table.run(key, query, **IN_BACKGROUND) for key in batch}, {"old"})
                 self.assertEqual([thread.name for thread in threading.enumerate()].count("onceflight-renew"), 2)
                 query.outcomes.put("new"), query.outcomes.put("new")
                 wait_for_refreshes()
@@ -117,8 +126,8 @@ class Cases:
         async def main():
             gate = asyncio.Event()
             for key in keys:
-                await table.aio.run(key, lambda: "old", **ALWAYS_STALE)
-                self.assertEqual(await table.aio.run(key, gate.wait, **ALWAYS_STALE), "old")
+                await table.aio.run(key, lambda: "old", **IN_BACKGROUND)
+                self.assertEqual(await table.aio.run(key, gate.wait, **IN_BACKGROUND), "old")
             self.assertEqual(len(loops.tasks), 2)
             gate.set()
             await asyncio.gather(*loops.tasks)
@@ -143,8 +152,8 @@ class Cases:
 
             async def start_refreshes():
                 for key in [self.key() for _ in range(3)]:
-                    await table.aio.run(key, lambda: "old", **ALWAYS_STALE)
-                    self.assertEqual(await table.aio.run(key, gate.wait, **ALWAYS_STALE), "old")
+                    await table.aio.run(key, lambda: "old", **IN_BACKGROUND)
+                    self.assertEqual(await table.aio.run(key, gate.wait, **IN_BACKGROUND), "old")
                 return len(loops.tasks)
 
             for clock.now, running in ((0, 2), (9, 2), (10, 4), (20, 5), (29, 5)):
@@ -167,7 +176,7 @@ class Cases:
             for clock.now in (0, 20):
                 key = self.key()
                 for fn in (lambda: "old", gate.wait):
-                    await table.aio.run(key, fn, **ALWAYS_STALE)
+                    await table.aio.run(key, fn, **IN_BACKGROUND)
                 self.assertEqual(len(loops.tasks), 1)
             gate.set()
             await asyncio.gather(*loops.tasks)
@@ -182,7 +191,7 @@ class Cases:
         def refresh():
             key = self.key()
             for fn in (lambda: "old", query):
-                self.assertEqual(table.run(key, fn, **ALWAYS_STALE), "old")
+                self.assertEqual(table.run(key, fn, **IN_BACKGROUND), "old")
             return warning.call_count
 
         with mock.patch.object(background, "_slots", Slots(2)):
@@ -220,7 +229,7 @@ class Cases:
                     await asyncio.Event().wait()
                 return next(numbers)
 
-            load = self.decorated(query, **ALWAYS_STALE)
+            load = self.decorated(query, **IN_BACKGROUND)
             with self.subTest(run.__name__), self.assertLogs("onceflight"):
                 self.assertEqual([run(load()), run(load())], [1, 1])
                 until(lambda: run(load()) == 2, "a refresh in the foreground")
@@ -288,10 +297,10 @@ class Cases:
 
     def test_failure_of_a_fresh_only_caller_leaves_the_stale_result(self):
         table, key = self.table(), self.key()
-        table.run(key, lambda: "old", **ALWAYS_STALE)
+        table.run(key, lambda: "old", **IN_BACKGROUND)
         self.assertRaises(OSError, table.run, key, Query(OSError()), stale_for=0, renew_before=0)
         with self.assertLogs("onceflight"):
-            self.assertEqual(table.run(key, Query(OSError()), background=False, **ALWAYS_STALE), "old")
+            self.assertEqual(table.run(key, Query(OSError()), **ALWAYS_STALE), "old")
 
     def test_uncacheable_renew_leaves_the_old_result(self):
         load = self.decorated(Query("old", iter("x")), ttl=LONG)
@@ -358,7 +367,7 @@ class Memory(InMemory, Cases, unittest.TestCase):
             self.assertEqual([load(), load.renew(), load(), table.stats().leads], ["old", "new", "new", 1])
 
     def test_refresh_that_is_skipped_at_the_limit_is_not_a_failure(self):
-        load = self.decorated(Query("old", "new", "newer"), **ALWAYS_STALE)
+        load = self.decorated(Query("old", "new", "newer"), **IN_BACKGROUND)
         with mock.patch.object(background, "_slots", Slots(0)):
             self.assertEqual({load() for _ in range(10)}, {"old"})
         self.assertEqual((self.table().stats().leads, load()), (1, "old"))
@@ -369,7 +378,7 @@ class Memory(InMemory, Cases, unittest.TestCase):
     def test_oversized_refresh_leaves_the_old_result(self):
         table = Table(completed_ttl=LONG, renew_before=LONG, max_completed_bytes=10_000)
         table.run("k", lambda: "old")
-        self.assertEqual(table.run("k", lambda: bytes(20_000), background=False), bytes(20_000))
+        self.assertEqual(table.run("k", lambda: bytes(20_000)), bytes(20_000))
         self.assertEqual(table.get("k"), "old")
 
 
@@ -388,7 +397,7 @@ class Stores(Sqlite, Cases, unittest.TestCase):
     def test_old_result_stays_while_renew_waits_for_a_running_refresh(self):
         table, refresh = self.table(scope=self.key()), Query()
         work = iter([lambda: "old", refresh, lambda: "new"])
-        load = dedupe(table, key=lambda: "k", scope="", **ALWAYS_STALE)(lambda: next(work)())
+        load = dedupe(table, key=lambda: "k", scope="", **IN_BACKGROUND)(lambda: next(work)())
         load.renew(), load()
         until(lambda: refresh.calls, "the refresh")
         renewal = Thread(load.renew)
@@ -460,7 +469,7 @@ class Stores(Sqlite, Cases, unittest.TestCase):
     def test_renew_outlasts_its_lease(self):
         results = iter(["old", "new"])
         table = self.table(lease=0.01, heartbeat=False)
-        load = dedupe(table, scope=self.key())(lambda: threading.Event().wait(0.1) or next(results))
+        load = dedupe(table, scope=self.key(), ttl=LONG)(lambda: threading.Event().wait(0.1) or next(results))
         self.assertEqual([load(), load.renew(), load()], ["old", "new", "new"])
 
 

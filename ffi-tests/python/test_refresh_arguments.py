@@ -8,7 +8,7 @@ import unittest
 import weakref
 from datetime import datetime
 
-from test_refresh import ALWAYS_STALE
+from test_refresh import ALWAYS_STALE, IN_BACKGROUND
 from test_stale import LONG, InMemory, Query, wait_for_refreshes
 
 from onceflight import Table, WouldDeadlock, dedupe
@@ -91,14 +91,15 @@ class Cases:
     def test_refresh_is_discarded_if_its_key_or_fingerprint_has_changed(self):
         for options in ({"key": tuple}, {"key": lambda messages: "chat", "fingerprint": tuple}):
             chat = Chat()
+            ask = self.decorate(chat, background=True, **options)
             with self.subTest(options), self.assertLogs("onceflight") as log:
-                self.assertEqual(chat.change_during_refresh(self.decorate(chat, **options)), ["1: hello"] * 3)
-            self.assertIn("background=False", str(log.output))
+                self.assertEqual(chat.change_during_refresh(ask), ["1: hello"] * 3)
+            self.assertIn("background=True", str(log.output))
 
     def test_follower_of_a_discarded_refresh_runs_the_function_itself(self):
         table, chat, messages = self.table(), Chat(), ["hello"]
         options = {"key": tuple, "scope": self.key(), "ttl": 0.001}
-        ask = dedupe(table, stale_for=LONG, **options)(chat)
+        ask = dedupe(table, stale_for=LONG, background=True, **options)(chat)
         until(lambda: ask(messages) and chat.started.is_set(), "a refresh")
         follower = Thread(dedupe(table, **options)(chat), ["hello"])
         until_waiting(table, 1)
@@ -125,7 +126,7 @@ class Cases:
 
         self.assertEqual(asyncio.run(main({})), [["hello"], ["hello"]])
         with self.assertLogs("onceflight"):
-            self.assertEqual(asyncio.run(main({"key": tuple})), [["hello"]])
+            self.assertEqual(asyncio.run(main({"key": tuple, "background": True})), [["hello"]])
 
     def test_refresh_runs_in_the_foreground_if_copying_fails(self):
         threads = []
@@ -158,7 +159,7 @@ class Cases:
         self.assertEqual(threads[1:], ["onceflight-renew"] * 2)
 
     def test_refresh_of_a_function_that_changes_its_own_argument_is_cached(self):
-        for options in ({}, {"key": tuple, "background": False}):
+        for options in ({}, {"key": tuple}):
             query = Query("old", "new", "newer")
             load = self.decorate(lambda messages: messages.append("answer") or query(), **options)
             answers = []
@@ -173,7 +174,7 @@ class Cases:
         with self.assertLogs("onceflight") as log:
             load("secret"), load("secret")
         self.assertRegex(str(log.output), r"refreshing .*\(\.\.\.\).* failed")
-        recursive = dedupe(self.table(), scope="recursive")(lambda api_key: recursive(api_key))
+        recursive = dedupe(self.table(), scope="recursive", ttl=0)(lambda api_key: recursive(api_key))
         with self.assertRaisesRegex(WouldDeadlock, r"recursive\(\.\.\.\)") as raised:
             recursive("secret")
         self.assertNotIn("secret", f"{[record.getMessage() for record in log.records]} {raised.exception}")
@@ -206,25 +207,6 @@ class Memory(InMemory, Cases, unittest.TestCase):
         answers = chat.change_during_refresh(dedupe(Traced(), **ALWAYS_STALE)(chat))
         self.assertEqual(answers, ["1: hello", "1: hello", "2: hello"])
 
-    def test_function_whose_refreshes_are_all_discarded_refreshes_in_the_foreground(self):
-        def refresh_of(page, changes_key):
-            """Returns the thread of a key's refresh. Each page has its own key, so that no backoff applies."""
-            load({"page": page}, False)
-            load({"page": page}, changes_key)
-            wait_for_refreshes()
-            return threads[-1]
-
-        @dedupe(self.table(), key=lambda query, changes_key: query, **ALWAYS_STALE)
-        def load(query, changes_key):
-            threads.append(threading.current_thread())
-            if changes_key:
-                query["limit"] = 10
-
-        threads, changes = [], [True, True, False, True, True, True, True, True]
-        with self.assertLogs("onceflight"):
-            refreshes = [refresh_of(page, changes_key) for page, changes_key in enumerate(changes)]
-        self.assertEqual([thread is threading.current_thread() for thread in refreshes], [False] * 6 + [True] * 2)
-
     def test_task_that_the_function_starts_does_not_keep_its_arguments(self):
         @dedupe(self.table(), key=lambda tenant: tenant.name)
         async def connect(tenant):
@@ -247,7 +229,7 @@ class Memory(InMemory, Cases, unittest.TestCase):
         @dedupe(table, key=len, timeout=PATIENCE)
         def outer(items):
             items.clear()
-            return table.run("inner", query, **ALWAYS_STALE)
+            return table.run("inner", query, **IN_BACKGROUND)
 
         for expected in ("old", "old", "new"):
             self.assertEqual(outer([1]), expected)

@@ -2,6 +2,7 @@
 
 import asyncio
 import ctypes
+import functools
 import json
 import multiprocessing
 import os
@@ -59,7 +60,7 @@ class Cases:
 
     def test_one_caller_refreshes_and_none_waits(self):
         tables, key, query = [self.table(), self.table()], self.key(), Query("old")
-        loads = [dedupe(table, key=str, scope="sales", **STALE)(query) for table in tables]
+        loads = [dedupe(table, scope="sales", **STALE)(query) for table in tables]
         loads[0](key)
         until(lambda: loads[0](key) == "old" and query.calls == 2, "the renewal")
         with ThreadPoolExecutor(4) as pool:
@@ -77,11 +78,11 @@ class Cases:
         table.run(key, query)
         for _ in range(2):
             with self.assertLogs("onceflight") as log:
-                self.assertEqual(table.run(key, query), "old")
+                self.assertEqual(table.run(key, query, background=True), "old")
                 wait_for_refreshes()
             self.assertRegex("".join(log.output), f"{key}.*no database")
         for expected in ("old", "new"):
-            self.assertEqual(table.run(key, query), expected)
+            self.assertEqual(table.run(key, query, background=True), expected)
             wait_for_refreshes()
 
     def test_coroutine_is_refreshed_by_a_task(self):
@@ -90,7 +91,7 @@ class Cases:
         async def main():
             gate = asyncio.Event()
 
-            @dedupe(table, key=str, scope="sales", ttl=LONG, renew_before=LONG)
+            @dedupe(table, scope="sales", ttl=LONG, renew_before=LONG)
             async def load(key):
                 calls.append(key)
                 if len(calls) > 1:
@@ -157,7 +158,7 @@ class Cases:
         options = {"ttl": LONG, "renew_before": LONG}
         table.run(key, query, **options)
         self.assertEqual(table.run(key, query, valid=lambda number: number > 1, **options), 2)
-        self.assertEqual(table.run(key, query, **options), 2)  # This call also starts a refresh.
+        self.assertEqual(table.run(key, query, background=True, **options), 2)  # This starts a refresh.
         with ThreadPoolExecutor(1) as pool:
             follower = pool.submit(table.run, key, query, valid=lambda number: number > 2, **options)
             until_waiting(table, 1)
@@ -239,13 +240,13 @@ class Stores(Sqlite, Cases, unittest.TestCase):
         table, query = self.table(completed_ttl=LONG, renew_before=LONG), Query("old", object(), "new")
         key = self.key()
         for _ in range(3):
-            self.assertEqual(table.run(key, query), "old")
+            self.assertEqual(table.run(key, query, background=True), "old")
             wait_for_refreshes()
 
     def test_a_batch_replaces_a_stale_result(self):
         table, key = self.table(completed_ttl=LONG, renew_before=LONG), self.key()
         self.assertEqual((table.run(key, lambda: "old"), table.run_many([key], lambda _: ["new"])), ("old", ["new"]))
-        self.assertEqual(table.run(key, lambda: "newer"), "new")
+        self.assertEqual(table.run(key, lambda: "newer", background=True), "new")
         wait_for_refreshes()
 
     def test_at_most_once_rejects_valid(self):
@@ -265,13 +266,14 @@ class Stores(Sqlite, Cases, unittest.TestCase):
         table.run(key, lambda: "old")
         program = (
             "import pickle, sys; table = pickle.loads(bytes.fromhex(sys.argv[1]));"
-            "print(table.run(sys.argv[2], sys.stdin.read))"
+            "print(table.run(sys.argv[2], sys.stdin.read, background=True))"
         )
         with python("-c", program, pickle.dumps(table).hex(), key, stdin=-1) as child:
             self.assertEqual(child.stdout.readline(), "old\n")
             child.kill()
         results = set()
-        until(lambda: results.add(table.run(key, lambda: "new")) or "new" in results, "another renewal")
+        refresh = functools.partial(table.run, key, lambda: "new", background=True)
+        until(lambda: results.add(refresh()) or "new" in results, "another renewal")
         self.assertEqual(results, {"old", "new"})
         wait_for_refreshes()
 

@@ -1,10 +1,9 @@
 """Keeps a call's result under the key of its own arguments, although the work may run after the caller has returned.
 
 A caller that has received a stale result may modify its arguments while the background refresh still reads them. With
-the default key, the refresh therefore gets deep copies. With ``key=``, the arguments may be objects that must not be
-copied, such as a connection pool, so the key is computed again, and the result is discarded if the key has changed.
-If that keeps happening, for example because the key reads a thread-local value, the function refreshes in the
-foreground from then on.
+the default key, the refresh therefore gets deep copies. With ``key=`` and ``background=True``, the arguments may be
+objects that must not be copied, such as a connection pool, so the key is computed again, and the result is discarded if
+the key has changed.
 """
 
 from __future__ import annotations
@@ -25,9 +24,6 @@ from .container_copies import ContainerCopies
 if TYPE_CHECKING:
     from ..dedupe import Names
     from .arguments import ArgumentKey
-
-MAX_DISCARDED = 3
-"""After this many discarded refreshes in a row, a function's key is assumed to change during every one."""
 
 
 class Call(partial):  # type: ignore[type-arg]
@@ -50,6 +46,7 @@ class Call(partial):  # type: ignore[type-arg]
         self._fingerprint: bytes | None = None
         self._has_copies = False
         self.has_started = False
+        self.is_refresh = False
 
     def __call__(self) -> Any:
         self.has_started = True
@@ -67,8 +64,6 @@ class Call(partial):  # type: ignore[type-arg]
         """Returns False if the function must run before its caller continues."""
         if self._names.arguments is not None:
             return self._copy_deeply(self._names.arguments)
-        if self._names.discarded_refreshes >= MAX_DISCARDED:
-            return False
         try:
             self._fingerprint = self._current_fingerprint()
         except Exception:
@@ -106,14 +101,9 @@ class Call(partial):  # type: ignore[type-arg]
             return False
         try:
             name = self._names.of(self._args, self._kwargs)
-            has_changed = name != self._name or self._current_fingerprint() != self._fingerprint
+            return name != self._name or self._current_fingerprint() != self._fingerprint
         except Exception:  # The caller may have removed the item that `key` reads.
-            has_changed = True
-        if has_changed:
-            self._names.discarded_refreshes += 1
-        elif self.has_started:
-            self._names.discarded_refreshes = 0
-        return has_changed
+            return True
 
     def _current_fingerprint(self) -> bytes | None:
         fingerprint = self._names.fingerprint

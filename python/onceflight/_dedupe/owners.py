@@ -1,8 +1,8 @@
 """Separates the results of a method by instance. In memory, each instance has its own results unless ``key`` uses the
 instance.
 
-A store outlives the instances, so a key in a store cannot identify an instance. Instead, a warning is issued when two
-instances share a method's results.
+A store outlives the instances, so a key in a store cannot identify an instance. Such a method needs a key that uses the
+instance, or an explicit scope.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from typing import Any, Callable, Dict, List, Optional, Tuple
 
 from .._common import fork
 from .._common.signatures import signature_of
-from .._common.warn import warn
 
 VIEWS = (  # Web frameworks create an instance of these for each request.
     ("aiohttp.web_urldispatcher", "View"),
@@ -37,18 +36,20 @@ _lock = threading.RLock()
 class Owners:
     """Tracks the instances on which a decorated method is called."""
 
-    def __init__(self, fn: Callable[..., Any], once: Callable[..., Any], durable: bool) -> None:
-        self._name, self._once, self._durable = getattr(fn, "__name__", ""), once, durable
+    def __init__(self, fn: Callable[..., Any], once: Callable[..., Any], stored_scope: Optional[str]) -> None:
+        """``stored_scope`` is the method's scope if its table has a store."""
+        self._title = fn.__qualname__
+        self._once = once
+        self._stored_scope = stored_scope
         self._is_method_of: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
-        self._first: Optional[weakref.ref[Any]] = None
 
-    def __getstate__(self) -> Tuple[str, Callable[..., Any], bool]:
+    def __getstate__(self) -> Tuple[str, Callable[..., Any], Optional[str]]:
         """Omits the weak references, so that cloudpickle can send a decorated method to a worker."""
-        return self._name, self._once, self._durable
+        return self._title, self._once, self._stored_scope
 
-    def __setstate__(self, state: Tuple[str, Callable[..., Any], bool]) -> None:
-        self._name, self._once, self._durable = state
-        self._is_method_of, self._first = weakref.WeakKeyDictionary(), None
+    def __setstate__(self, state: Tuple[str, Callable[..., Any], Optional[str]]) -> None:
+        self._title, self._once, self._stored_scope = state
+        self._is_method_of = weakref.WeakKeyDictionary()
 
     def prefix(self, args: Tuple[Any, ...]) -> bytes:
         """Returns the prefix for the key of a call."""
@@ -59,23 +60,18 @@ class Owners:
             is_method = self._is_method_of[kind] = not _is_view(kind) and bool(_members(kind, self._once))
         if not is_method:
             return b""
-        if not self._durable:
-            return b"%d\0" % number_of(owner, self._name)
-        self._warn_if_shared(owner)
-        return b""
-
-    def _warn_if_shared(self, owner: Any) -> None:
-        try:
-            first = self._first = self._first or weakref.ref(owner)
-        except TypeError:
-            return
-        if first() is not owner and self._name:
-            text = (
-                f"objects of type {type(owner).__name__} share the results of {self._name}, because key does not use "
-                "the instance. If they differ, include their ID in the key. If not, pass dedupe a scope="
-            )
-            warn(text)
-            self._name = ""
+        if self._stored_scope is None:
+            return b"%d\0" % number_of(owner, self._title)
+        # The scope already names the class that defines a class method, but none of its subclasses.
+        is_class = isinstance(owner, type)
+        if is_class and kind.__qualname__ == self._title.rpartition(".")[0]:
+            return b""
+        raise TypeError(
+            f"{self._title} would share its stored results among all {'subclasses' if is_class else 'instances'}, "
+            f"because key does not use its first argument. If they may share them, pass dedupe "
+            f"scope={self._stored_scope!r}, which finds the stored results. If not, include their ID in the key; work "
+            "that was done under the old keys is then done again"
+        )
 
 
 def _members(kind: Any, fn: Callable[..., Any]) -> List[Any]:

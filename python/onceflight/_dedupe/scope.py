@@ -4,9 +4,8 @@ All lambdas of a module share a name, as do the closures that an outer function 
 function also gets a sequence number. With a store, the function needs an explicit scope, because other processes would
 not assign the same number.
 
-Module names are not always stable. A script is called ``__main__`` when it is run, but has its own name when it is
-imported. A program that loads files by path, as Airflow does, generates module names that may change with each
-deployment.
+Every script's module is called ``__main__``, so with a store, a script's functions need an explicit scope too. A
+program that loads files by path, as Airflow does, generates module names that may change with each deployment.
 """
 
 from __future__ import annotations
@@ -31,6 +30,8 @@ def scope_of(fn: Callable[..., Any], durable: bool, seen_functions: Dict[str, An
         module = "__main__"
     name = f"{module}.{getattr(fn, '__qualname__', type(fn).__name__)}"
     reason = _ambiguity(fn, name, seen_functions)
+    if reason is None and durable and module == "__main__":
+        reason = "every script's module is __main__, so another script may have a function of that name"
     if reason is None:
         if durable and _has_generated_module(fn):
             warn(
@@ -51,7 +52,7 @@ def scope_of(fn: Callable[..., Any], durable: bool, seen_functions: Dict[str, An
 def _has_generated_module(fn: Callable[..., Any]) -> bool:
     namespace = getattr(inspect.unwrap(fn), "__globals__", {})
     module, file = namespace.get("__name__"), namespace.get("__file__")
-    if module in (None, "__main__", "__mp_main__") or not isinstance(file, str):
+    if module is None or not isinstance(file, str):
         return False
     path = PurePath(file)
     stem = path.name.partition(".")[0]

@@ -81,16 +81,16 @@ def load(argument: object, region: str = "eu", *more: object, **options: object)
 
 def calls(table: Table) -> list[Callable[[], object]]:
     """Returns one call for each default key in the fixtures."""
-    function = dedupe(table)(load)
+    function = dedupe(table, ttl=DAY)(load)
     return [
         *(lambda argument=argument: function(argument) for argument in ARGUMENTS),
         lambda: function(7, "us", 8, limit=9),
-        lambda: dedupe(table, version=2)(load)(7),
+        lambda: dedupe(table, ttl=DAY, version=2)(load)(7),
     ]
 
 
 def renewed(table: Table) -> Callable[..., object]:
-    return dedupe(table, stale_for=DAY)(load)
+    return dedupe(table, ttl=DAY, stale_for=DAY)(load)
 
 
 def write_records(url: str) -> None:

@@ -1,0 +1,137 @@
+"""Tests ``@dedupe`` above a decorator that supplies its own value for an omitted argument."""
+
+import asyncio
+import functools
+import inspect
+import itertools
+import unittest
+
+from onceflight import Table, dedupe
+
+from stores import Sqlite
+from support import Thread, until_waiting
+
+LONG = 3600
+SPELLINGS = [{}, {"currency": "EUR"}, {"tax": True}, {"currency": "EUR", "tax": True}]
+
+
+def in_dollars(function):
+    @functools.wraps(function)
+    def call(*args, **kwargs):
+        return function(*args, **{"currency": "USD", **kwargs})
+
+    return call
+
+
+def signature(product, currency="EUR", tax=True):
+    pass
+
+
+def each_kind(decorate):
+    """Yields each kind of decorated function, and a function that makes a call and returns its result."""
+    numbers = itertools.count()
+
+    def plain(*_, **__):
+        return next(numbers)
+
+    async def coroutine(*_, **__):
+        return next(numbers)
+
+    def generator(*_, **__):
+        yield next(numbers)
+
+    async def async_generator(*_, **__):
+        yield next(numbers)
+
+    async def result_of(returned):
+        returned = await returned if inspect.iscoroutine(returned) else returned
+        if hasattr(returned, "__anext__"):
+            return [item async for item in returned][0]
+        return [*returned][0] if hasattr(returned, "__next__") else returned
+
+    for function in (plain, coroutine, generator, async_generator):
+        wrapper = functools.wraps(signature)(function)
+        yield decorate(wrapper), lambda call, spelling: asyncio.run(result_of(call("tea", **spelling)))
+
+
+class Cases:
+    """``self.table()`` returns a table that shares its results with the earlier ones."""
+
+    def decorate(self, function, scope="price", ttl=LONG, **options):
+        return dedupe(self.table(), scope=scope, ttl=ttl, **options)(function)
+
+    def test_call_that_spells_out_a_default_has_its_own_result(self):
+        def price(product, *, currency="EUR"):
+            return currency
+
+        class Prices:
+            @in_dollars
+            def __call__(self, product, *, currency="EUR"):
+                return currency
+
+        for scope, wrapper in enumerate([in_dollars(price), functools.partial(in_dollars(price)), Prices()]):
+            decorated = self.decorate(wrapper, str(scope))
+            for _ in range(3):  # Later hits in memory take the fast path.
+                self.assertEqual([decorated("tea"), decorated("tea", currency="EUR")], ["USD", "EUR"])
+
+    def test_wrapper_may_supply_the_first_argument(self):
+        def page(session, number=1, size=10):
+            return [number, size]
+
+        decorated = self.decorate(functools.wraps(page)(lambda *args: page("session", *args)))
+        self.assertEqual([decorated(5), decorated(5, 1)], [[5, 10], [5, 1]])
+
+    def test_other_calls_keep_their_keys(self):
+        for currency in (b"EUR", b"CHF"):
+            self.table().run(b"price\0\xffargs:product=3:teacurrency=3:" + currency, lambda: "stored", ttl=LONG)
+        price = self.decorate(in_dollars(lambda product, currency="EUR": "new"))
+        self.assertEqual([price("tea"), price("tea", currency="CHF")], ["stored"] * 2)
+
+    def test_forget_and_renew_cover_every_spelling(self):
+        def decorate_twice(function):
+            return [self.decorate(function, str(id(function.__code__))) for _ in range(2)]
+
+        for (price, elsewhere), get in each_kind(decorate_twice):
+            for invalidate, spelling in itertools.product((elsewhere.forget, elsewhere.renew), SPELLINGS[::2]):
+                old = [get(price, each) for each in SPELLINGS]
+                self.assertEqual([get(price, each) for each in SPELLINGS], old)
+                self.assertEqual(len(set(old)), len(SPELLINGS))
+                renewed = get(invalidate, spelling)
+                if renewed is not None:
+                    self.assertEqual(get(price, spelling), renewed)
+                self.assertGreater(min(get(price, each) for each in SPELLINGS), max(old))
+
+    def test_overlapping_calls_with_one_spelling_are_coalesced(self):
+        for ttl in (0, LONG):
+            table, followers = self.table(), []
+
+            @dedupe(table, scope=str(ttl), ttl=ttl)
+            @in_dollars
+            def price(product, currency="EUR"):
+                followers.append(Thread(price, product, currency=currency))
+                until_waiting(table, 1)
+                return currency
+
+            self.assertEqual([price("tea", currency="EUR"), followers[0].result(), len(followers)], ["EUR", "EUR", 1])
+
+
+class Memory(Cases, unittest.TestCase):
+    def setUp(self):
+        self.only = Table()
+
+    def table(self):
+        return self.only
+
+
+class Store(Sqlite, Cases, unittest.TestCase):
+    def test_generation_has_a_stable_key_without_the_arguments(self):
+        table = self.table()
+        dedupe(table, scope="price", ttl=LONG)(in_dollars(signature))("tea", tax=True)
+        result, generation = sorted(record.key for record in table.records())
+        self.assertRegex(generation, rb"^price\0\xffgeneration:[0-9a-f]{64}$")
+        suffix = b"\xffexplicit:tax\xffgeneration:" + table.run(generation, self.fail).encode()
+        self.assertEqual(result, b"price\0\xffargs:product=3:teacurrency=3:EURtax=5:\xffTrue" + suffix)
+
+
+if __name__ == "__main__":
+    unittest.main()
