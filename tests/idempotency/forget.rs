@@ -299,3 +299,15 @@ fn later_caller_does_not_share_a_forgotten_cancellation() {
     let earlier = settle_after_forget(&one, |lead| lead.cancel().unwrap());
     assert_eq!(ErrorKind::Cancelled, kind(earlier));
 }
+
+#[test]
+fn follower_of_an_at_most_once_lead_does_not_repeat_it_after_a_remote_forget() {
+    let [one, two] = processes(|table| table.ttl(LONG).at_most_once());
+    let lead = one.begin("charge").lead();
+    thread::scope(|scope| {
+        let duplicate = follow(scope, &one, "charge");
+        two.forget("charge").unwrap();
+        lead.complete(response(1)).unwrap();
+        assert_eq!(1, duplicate.join().unwrap().shared());
+    });
+}

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use onceflight::idempotency::Begin;
 use onceflight::store::{Claim, RecordState, Release, Response, Settled};
-use onceflight::{Error, IdempotencyTable};
+use onceflight::{Error, IdempotencyTable, Role};
 
 use crate::flaky::{Flaky, Operation};
 use crate::harness::*;
@@ -16,7 +16,9 @@ suite!(
     earlier_follower_gets_forgotten_response,
     successor_of_a_forgotten_lead_is_not_forgotten,
     forgotten_lead_is_live,
-    later_follower_gets_new_response_after_remote_forget;
+    later_follower_gets_new_response_after_remote_forget,
+    follower_of_a_local_leader_gets_new_response_after_remote_forget,
+    follower_of_a_local_batch_gets_new_response_after_remote_forget;
     alone:
     response_of_forgotten_lead_is_not_cached,
 );
@@ -123,4 +125,56 @@ fn later_follower_gets_new_response_after_remote_forget(world: &World) {
     for table in [&loads, &forgets, &waits] {
         assert_eq!(price(table.begin("price")), b"new");
     }
+}
+
+fn follower_of_a_local_leader_gets_new_response_after_remote_forget(world: &World) {
+    for ttl in [LONG, Duration::ZERO] {
+        assert_only_forgotten_key_is_loaded_again(world, ttl, |table, keys, work| {
+            let leads = keys.map(|key| match table.begin(key) {
+                Ok(Begin::Lead(lead)) => lead,
+                other => panic!("the key is new: {other:?}"),
+            });
+            let response = work();
+            for lead in leads {
+                lead.complete(response.clone()).expect("it leads");
+            }
+        });
+    }
+}
+
+fn follower_of_a_local_batch_gets_new_response_after_remote_forget(world: &World) {
+    assert_only_forgotten_key_is_loaded_again(world, LONG, |table, keys, work| {
+        for outcome in table.run_many(keys, |missing| vec![work(); missing.len()]) {
+            assert_eq!(outcome.expect("a response").role, Role::Led);
+        }
+    });
+}
+
+/// `lead` leads two keys. During its work, another process forgets one of them, and then each key
+/// gets a follower.
+fn assert_only_forgotten_key_is_loaded_again(
+    world: &World,
+    ttl: Duration,
+    lead: impl Fn(&IdempotencyTable, [&str; 2], &mut dyn FnMut() -> Response),
+) {
+    let [loads, forgets] = [(); 2].map(|()| {
+        let table = IdempotencyTable::builder().scope(&world.scope).ttl(ttl);
+        table.store_timeout(MAX_WAIT / 4).over(world.another().0).expect("a table")
+    });
+    let forgotten = unique();
+    let untouched = unique();
+    let keys = [&*forgotten, &*untouched];
+    let price = |key| loads.run(key, || Response::new(200, b"new")).expect("a response").value;
+    thread::scope(|scope| {
+        let mut followers = Vec::new();
+        lead(&loads, keys, &mut || {
+            assert!(!forgets.forget(&forgotten).expect("a reply"));
+            followers.extend(keys.map(|key| scope.spawn(move || price(key))));
+            eventually("callers in line", || (loads.stats().waiting == 2).then_some(()));
+            Response::new(200, b"old")
+        });
+        for (follower, expected) in followers.into_iter().zip([b"new", b"old"]) {
+            assert_eq!(follower.join().expect("no panic").data(), expected);
+        }
+    });
 }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use self::listener::MemoryListener;
 use self::state::{MemoryRecords, MemoryRow, RowId, after, time_left};
+use super::api::call_context;
 use super::common::rules::{ClaimDecision, decide_claim, decide_settle};
 use super::{
     Capabilities, Claim, Claimed, Grant, Held, News, Record, RecordId, RecordKey, RecordState,
@@ -191,6 +192,9 @@ impl Store for MemoryStore {
                 row.response = Some(response.clone());
                 row.checkpoint = None;
                 row.expires = after(Some(if row.forgotten { Duration::ZERO } else { ttl }));
+                if row.forgotten {
+                    call_context::record_forgotten(key.id());
+                }
             });
         });
         settled.inspect_err(|error| {

@@ -146,6 +146,8 @@ pub(super) fn complete(
             ("status", response.status().into()),
             ("body", response.data().into()),
             ("ttl", ttl.into()),
+            // Only a single completion reports a `forget`.
+            ("forgotten", false.into()),
         ]
     };
     settle(store, &leads, MysqlStatement::Complete, params, RecordState::Completed, deadline)

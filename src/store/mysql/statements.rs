@@ -30,6 +30,14 @@ pub(super) fn public(statement: MysqlStatement) -> String {
     text(statement).replace(":till", till)
 }
 
+/// Returns the text that the store runs. Its completion tells it whether the key was forgotten.
+fn own_text(statement: MysqlStatement) -> String {
+    match statement {
+        MysqlStatement::Complete => text(statement) + "AND (coalesce(status, 0) < 0) = :forgotten",
+        _ => text(statement),
+    }
+}
+
 fn text(statement: MysqlStatement) -> String {
     // CRC32 is used because the newest servers have no MD5.
     const QUEUE: &str = "concat('onceflight ', crc32(database()), hex(:id))";
@@ -54,7 +62,7 @@ pub(super) struct MysqlTexts([MysqlText; MysqlStatement::COUNT]);
 
 impl MysqlTexts {
     pub(super) fn new() -> Self {
-        Self(MysqlStatement::ALL.map(|statement| MysqlText::parse(&text(statement))))
+        Self(MysqlStatement::ALL.map(|statement| MysqlText::parse(&own_text(statement))))
     }
 
     pub(super) fn own(&self, statement: MysqlStatement) -> &str {

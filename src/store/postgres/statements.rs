@@ -29,7 +29,7 @@ pub(super) const fn types(statement: PostgresStatement) -> &'static [Type] {
         ],
         Queue | Unqueue => &[],
         Claim => &[BYTES, BYTES, BYTES, BYTES, BYTES, BIG, BIG, BOOL, BOOL, BIG],
-        Complete => &[BYTES, BYTES, BIG, Type::INT4, BYTES, BIG],
+        Complete => &[BYTES, BYTES, BIG, Type::INT4, BYTES, BIG, BOOL],
         Release => &[BYTES, BYTES, BIG, BOOL, BIG],
         Abandon | Fence | List | Withdraw => &[BYTES, BYTES, BIG],
         Renew => &[BYTES, BYTES, BIG, BIG, TIME],

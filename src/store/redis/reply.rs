@@ -7,11 +7,14 @@ use std::vec;
 use redis::{FromRedisValue, ServerError, Value, from_redis_value};
 
 use crate::error::Error;
+use crate::store::api::call_context;
 use crate::store::{Claimed, Grant, Record, RecordId, RecordKey, RecordState, Response, Settled};
 
 /// The replies of scripts that end or change a lead.
 pub(super) const DONE: i64 = 1;
 pub(super) const STALE: i64 = 0;
+/// The reply to a completion whose key was forgotten during the lead.
+pub(super) const DONE_FORGOTTEN: i64 = 2;
 
 /// Decodes the reply to a claim.
 pub(super) fn claimed(key: &RecordKey, reply: Value) -> Result<Claimed, Error> {
@@ -47,6 +50,10 @@ pub(super) fn claimed(key: &RecordKey, reply: Value) -> Result<Claimed, Error> {
 pub(super) fn settled(id: RecordId, reply: &Value) -> Result<Settled, Error> {
     match reply {
         Value::Int(DONE) => Ok(Settled::Done),
+        Value::Int(DONE_FORGOTTEN) => {
+            call_context::record_forgotten(id);
+            Ok(Settled::Done)
+        }
         Value::Int(STALE) => Ok(Settled::Stale),
         _ => Err(unreadable(id)),
     }
@@ -214,7 +221,7 @@ mod tests {
             if reply != Value::Nil {
                 assert!(record(key().id(), reply.clone(), true).is_err(), "{reply:?}");
             }
-            if !matches!(reply, Value::Int(DONE | STALE)) {
+            if !matches!(reply, Value::Int(DONE | DONE_FORGOTTEN | STALE)) {
                 assert!(settled(key().id(), &reply).is_err(), "{reply:?}");
             }
         }

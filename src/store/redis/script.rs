@@ -6,7 +6,7 @@ use redis::Script as HashedScript;
 
 use super::layout::{FORMAT, HEAD};
 use super::names::Keys;
-use super::reply::{DONE, STALE};
+use super::reply::{DONE, DONE_FORGOTTEN, STALE};
 use super::url::RedisSettings;
 use super::wire;
 use crate::store::Token;
@@ -66,7 +66,7 @@ impl Scripts {
         let nobody = r"\0".repeat(Token::NOBODY.0.len());
         let constants = format!(
             "local FORMAT, HEAD, GRACE, DONE, STALE, ALWAYS_ACCEPTED_LEN = '{FORMAT}', {HEAD}, {grace}, {DONE}, {STALE}, {ALWAYS_ACCEPTED_LEN}\n\
-             local CHANNEL, NOBODY, REPLICATED = '{channel}', '{nobody}', {replicated}\n"
+             local CHANNEL, NOBODY, REPLICATED, DONE_FORGOTTEN = '{channel}', '{nobody}', {replicated}, {DONE_FORGOTTEN}\n"
         );
         let record = include_str!("lua/record.lua");
         let fresh = include_str!("lua/fresh.lua");

@@ -245,7 +245,8 @@ pub(super) const CHECKPOINT: &str =
 pub(super) const SETTLE: &str = concat!(
     "UPDATE onceflight_records SET state = 2, status = :status, body = :body, checkpoint = NULL, boot = :boot,
         lease_until = iif(watched > 1, max(:now - 1000000000, 0), :until),
-        expires = iif(watched > 1, :wall - 1000, :expires), watched = 0 WHERE ",
+        expires = iif(watched > 1, :wall - 1000, :expires), watched = 0
+    WHERE (watched > 1) = :forgotten AND ",
     owned_by_lead!()
 );
 
