@@ -98,14 +98,14 @@ fn results_of_the_previous_release_are_listed_and_replayed() {
     store_minimal_result(&site, "whole", &[(0, "report\n")]);
     let row = "whole\tcompleted\t0\tanna\t2026-01-01T00:00:00Z\t-\n";
     site.shell("$PROGRAM inspect").assert_exit(0, row);
-    site.run("--key whole", "echo again").assert_exit(0, "report\n").assert_no_stderr();
+    site.run("--key whole --ttl 1d", "echo again").assert_exit(0, "report\n").assert_no_stderr();
     // The age of this result is unknown, so a shorter TTL does not replace it.
     site.run("--key whole --ttl 0", "echo again").assert_exit(0, "report\n");
     site.run("--key whole --ttl 0 --anew", "exit 3").assert_exit(3, "");
     assert_eq!(last_run_of(&site, "whole"), Some(("completed".into(), Some(3))));
 
     store_minimal_result(&site, "shortened", &[(0, "first\n"), (100, "last\n")]);
-    site.run("--key shortened", "echo again")
+    site.run("--key shortened --ttl 1d", "echo again")
         .assert_exit(125, "first\nlast\n")
         .assert_stderr("truncated");
 }

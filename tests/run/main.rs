@@ -17,6 +17,7 @@ mod outages;
 mod overlap;
 mod recipes;
 mod results;
+mod schedule;
 mod signals_and_tty;
 mod skip;
 mod store_file;

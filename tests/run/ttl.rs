@@ -68,18 +68,3 @@ fn shorter_ttl_keeps_the_result_that_the_command_waited_for() {
     }
     site.run("--key k", GATED).assert_exit(0, "begin 1\nend 1\n");
 }
-
-#[test]
-fn only_the_default_ttl_reports_the_replay_of_an_old_run() {
-    let site = Site::over_server("POSTGRES");
-    let key = format!("--key {}", site.dir.display());
-    run_with_clock(&site, "-30m", &key);
-    site.run(&key, "echo $run").assert_exit(0, "1\n").assert_no_stderr();
-
-    run_with_clock(&site, "-2h", &format!("{key} --anew"));
-    site.run(&key, "echo $run").assert_exit(0, "2\n").assert_stderr("replaying the cached result");
-    // The period lasts for decades, so that the test does not span two periods.
-    for flags in ["--ttl 3h", "--once-a 21900d"] {
-        site.run(&format!("{key} {flags}"), "echo $run").assert_exit(0, "2\n").assert_no_stderr();
-    }
-}

@@ -23,6 +23,7 @@ mod record;
 mod relay;
 mod replace;
 mod retry;
+mod schedule;
 mod signals;
 mod skip;
 pub mod slot;

@@ -48,7 +48,7 @@ Exit status:
   122  a run with --at-most-once was lost
   123  the job was stopped because another command took over
   124  --time-limit was reached
-  125  an invalid flag, incomplete replayed stdout, or another onceflight error
+  125  an invalid or missing flag, incomplete replayed stdout, or another onceflight error
   126  the job cannot be started
   127  the job was not found";
 
@@ -67,21 +67,24 @@ pub struct Options {
     pub command: Vec<OsString>,
     #[command(flatten)]
     store_args: StoreArgs,
-    /// Name the job; its result is cached for 22 hours
+    /// Name the job; add --once-a or --ttl to say how often it runs
     ///
-    /// Commands with the same key are equal, even if they run different jobs. The 22 hours count from the job's
-    /// start; --once-a or --ttl replaces them. Without a key, no result is cached by default, and
-    /// a command with piped input always runs, or is rejected with --once-a or --at-most-once.
+    /// Commands with the same key are equal, even if they run different jobs. Without --once-a or
+    /// --ttl, a finished run is replayed for 45 seconds from its start. Later commands exit with
+    /// 125 until 22 hours have passed.
+    ///
+    /// Without a key, no result is cached by default, and a command with piped input always runs,
+    /// or is rejected with --once-a or --at-most-once.
     #[arg(long, value_parser = key)]
     pub key: Option<String>,
     /// Run once per minute, hour, day, week or month
     ///
     /// The result is cached until the period ends. Periods such as 15m and 6h also work.
     #[arg(long, value_name = "PERIOD", value_parser = Period::parse)]
-    once_a: Option<Period>,
+    pub once_a: Option<Period>,
     /// The time zone of --once-a, such as Europe/Berlin, or a POSIX rule [default: UTC]
     #[arg(long, value_parser = period::zone)]
-    zone: Option<TimeZone>,
+    pub zone: Option<TimeZone>,
     /// Cache the result this long after the job ends
     ///
     /// For example 90s, 1h30m or 7d. With 0, a key only prevents overlapping runs. A result that
@@ -165,7 +168,7 @@ impl Options {
         let why = "--zone requires --once-a, whose periods it aligns";
         require(self.once_a.is_some() || self.zone.is_none(), why)?;
         self.invoked_at = now();
-        let zone = self.zone.take().unwrap_or_else(TimeZone::utc);
+        let zone = self.zone.clone().unwrap_or_else(TimeZone::utc);
         let period = self.once_a.map(|period| period.around(self.invoked_at, &zone)).transpose();
         self.period = period.map_err(|error| CommandError::Usage(format!("--zone: {error}")))?;
         self.store = self.store_args.resolve()?;
