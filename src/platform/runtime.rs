@@ -37,7 +37,11 @@ pub(crate) fn block(
 /// so neither can finish. A dedicated pool has no such jobs to steal.
 ///
 /// Each call starts and stops as many threads as the caller's pool has, which is too expensive for
-/// very small work. The work must not request its own key, because that deadlock is not detected.
+/// very small work.
+///
+/// Don't isolate recursive work, which requests further keys. Each level would start a pool, and a
+/// cycle of keys would hang. On plain threads, a cycle is reported as
+/// [`WouldDeadlock`](crate::ErrorKind::WouldDeadlock).
 ///
 /// ```
 /// use onceflight::{DedupTable, isolate};

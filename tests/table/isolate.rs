@@ -33,10 +33,11 @@ fn isolated_work_takes_no_job_of_its_callers_pool() {
 }
 
 #[test]
-fn deadlock_error_suggests_isolate() {
+fn deadlock_error_suggests_isolate_unless_the_work_is_recursive() {
     let error = second_job(work_that_waits_for_jobs).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::WouldDeadlock);
     assert!(error.to_string().contains("onceflight::isolate"), "{error}");
+    assert!(error.to_string().contains("is not recursive"), "{error}");
 }
 
 #[test]
