@@ -30,21 +30,30 @@ send_invoice = work
 def record_state(state, args, **details):
     work.record(state, args[0])
 """
-# This task limits the retries of its own error as the guide advises.
-LIMITED_TASK = """
+# Each task allows three retries, in one of Celery's usual ways.
+LIMITED_TASKS = """
 def send_mail(order):
     work(order)
-    if order == "undeliverable":
+    if order.startswith("undeliverable"):
         raise ConnectionError
 
+def mail(order):
+    table.run(("mail", order), partial(send_mail, order), timeout=0, serializer=no_result)
+
+@app.task(base=RetriedTask, autoretry_for=(ConnectionError,), max_retries=3)
+def with_attribute(order):
+    mail(order)
+
+@app.task(base=RetriedTask, autoretry_for=(Exception,), retry_kwargs={"max_retries": 3})
+def with_retry_kwargs(order):
+    mail(order)
+
 @app.task(base=RetriedTask, bind=True)
-def mail(self, order):
+def with_call(self, order):
     try:
-        table.run(("mail", order), partial(send_mail, order), timeout=0, serializer=no_result)
-    except ConnectionError:
-        if self.request.retries < 3:
-            self.retry()
-        raise
+        mail(order)
+    except Exception:
+        raise self.retry(max_retries=3)
 """
 FLASK_TASK_CLASS = """
 import flask
@@ -298,17 +307,17 @@ class CeleryTasks(RecipeTest):
         self.assert_runs("order")
 
     def test_task_that_limits_its_own_retries_still_waits_for_its_key(self):
-        tasks = self.service(changes={WORK: WORK + LIMITED_TASK})
-        self.worker(flags=["--concurrency", 1])  # A limit that Celery kept in this process would end the second task.
-        tasks.mail.delay("undeliverable")
-        self.until_recorded("FAILURE", "undeliverable")
-        self.assert_runs("undeliverable", began=4, done=4)
-        lead = tasks.table.begin(("mail", "order"))
-        tasks.mail.delay("order")
-        self.until_recorded("RETRY", "order", 6)
-        lead.cancel()
-        self.until_recorded("SUCCESS", "order")
-        self.assert_runs("order")
+        tasks = self.service(changes={WORK: WORK + LIMITED_TASKS})
+        self.worker(flags=["--concurrency", 1])  # A limit that Celery kept in this process would affect later tasks.
+        for task in (tasks.with_attribute, tasks.with_retry_kwargs, tasks.with_call):
+            for outcome, state, runs in (("undeliverable", "FAILURE", 4), ("delivered", "SUCCESS", 1)):
+                order = f"{outcome}_{task.__name__}"
+                with tasks.table.begin(("mail", order)) as lead:
+                    task.delay(order)
+                    self.until_recorded("RETRY", order, 5)
+                    lead.cancel()
+                self.until_recorded(state, order)
+                self.assert_runs(order, began=runs, done=runs)
 
     def test_task_runs_in_the_context_of_its_flask_application(self):
         changes = {

@@ -162,6 +162,14 @@ class AsyncConsumers(Consumers, RecipeTest):
         self.until_acknowledged()
         self.assert_runs("slow")
 
+    def test_message_without_an_id_stays_in_the_stream(self):
+        self.publish("")
+        self.publish("quick")
+        self.serve(consumers=1)
+        self.until_recorded("done", "quick")
+        self.assert_runs("", began=0, done=0)
+        self.until_delivered(4)
+
     def test_malformed_message_stays_in_the_stream_and_stops_no_consumer(self):
         self.call(self.broker.publish("orders", b"not JSON"))
         self.publish("quick")
