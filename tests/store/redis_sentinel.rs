@@ -1,6 +1,7 @@
-//! Redis Sentinel: failover after the primary is killed, and sentinel credentials.
+//! Redis Sentinel: failover after the primary is killed, planned failover, and sentinel credentials.
 
 use std::fs;
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
@@ -39,6 +40,40 @@ impl Sentinel {
         let child = command.arg(file).arg("--sentinel").stdout(Stdio::null()).spawn();
         Self { child: child.expect("redis-server"), port, directory }
     }
+
+    /// Runs a command, and returns its reply if the sentinel has accepted it.
+    fn query<T: redis::FromRedisValue>(&self, words: &[&str]) -> Option<T> {
+        let client = redis::Client::open(format!("redis://127.0.0.1:{}", self.port)).ok()?;
+        redis::cmd(words[0]).arg(&words[1..]).query(&mut client.get_connection().ok()?).ok()
+    }
+
+    /// Returns whether a client is connected whose last command has asked for the primary.
+    fn is_polled(&self) -> bool {
+        let clients: String = eventually_slow("a sentinel", || self.query(&["CLIENT", "LIST"]));
+        clients.contains("cmd=sentinel")
+    }
+
+    /// Makes the sentinel name another primary, without touching the previous one.
+    fn switch_to(&self, primary: &Server) {
+        let port = primary.port.to_string();
+        self.query::<()>(&["SENTINEL", "REMOVE", "shop"]).expect("a known service");
+        self.query::<()>(&["SENTINEL", "MONITOR", "shop", "127.0.0.1", &port, "1"])
+            .expect("a port");
+    }
+}
+
+/// Opens a store once its first sentinel has started.
+fn open_store(ports: &[u16]) -> Client {
+    let addresses: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    let url = format!("redis+sentinel://{}?service=shop", addresses.join(","));
+    Client(eventually_slow("a sentinel that answers", || store::open(&url).ok()))
+}
+
+/// Returns whether a new record of the store reaches this server.
+fn writes_to(store: &Client, server: &Server) -> bool {
+    let key = RecordKey::new("s", unique()).expect("short");
+    store.lead(&key, &claim());
+    server.store().read(&key).is_some()
 }
 
 impl Drop for Sentinel {
@@ -89,6 +124,54 @@ fn replicated_records_survive_failover() {
         completed(Client(store::open(&url).expect("a store")).claim(&held, &claim())).data(),
         b"held"
     );
+}
+
+#[test]
+fn planned_failover_is_followed_while_the_old_primary_accepts_writes() {
+    // The sentinel cannot demote this server, so no call ever fails.
+    let old =
+        Server::start(&["--rename-command", "SLAVEOF", "", "--repl-diskless-sync-delay", "0"]);
+    let new = Server::start(&["--replicaof", &format!("127.0.0.1 {}", old.port)]);
+    let has_role = |role| reply_contains(new.port, role, &["INFO", "replication"]).then_some(());
+    eventually_slow("replication", || has_role("master_link_status:up"));
+    let sentinel = Sentinel::with(&old, 1, "");
+    let store = open_store(&[sentinel.port]);
+    assert!(writes_to(&store, &old));
+
+    eventually_slow("a failover", || sentinel.query::<()>(&["SENTINEL", "FAILOVER", "shop"]));
+    eventually_slow("the promotion", || has_role("role:master"));
+    eventually_slow("a write to the new primary", || writes_to(&store, &new).then_some(()));
+}
+
+#[test]
+fn only_a_changed_answer_is_followed_and_a_silent_sentinel_is_passed_over() {
+    let [current, outdated, next, unrelated] = [(); 4].map(|()| Server::start(&[]));
+    let first = Sentinel::with(&current, 1, "");
+    let second = Sentinel::with(&outdated, 1, "");
+    // Sentinels of one primary would find each other, and their requests would look like polls.
+    let third = Sentinel::with(&unrelated, 1, "");
+    for sentinel in [&first, &second, &third] {
+        eventually_slow("a sentinel", || sentinel.query::<()>(&["PING"]));
+    }
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let silent_port = silent.local_addr().expect("an address").port();
+    let store = open_store(&[first.port, silent_port, second.port, third.port]);
+
+    // The sentinels are polled in order, so the second has answered by then.
+    eventually_slow("a poll of the last sentinel", || third.is_polled().then_some(()));
+    assert!(writes_to(&store, &current));
+    second.switch_to(&next);
+    eventually_slow("a write to the new primary", || writes_to(&store, &next).then_some(()));
+}
+
+#[test]
+fn dropped_store_stops_polling() {
+    let primary = Server::start(&[]);
+    let sentinel = Sentinel::with(&primary, 1, "");
+    let store = open_store(&[sentinel.port]);
+    eventually_slow("a poll", || sentinel.is_polled().then_some(()));
+    drop(store);
+    eventually_slow("a closed connection", || (!sentinel.is_polled()).then_some(()));
 }
 
 /// The sentinels' password may differ from the primary's.

@@ -9,6 +9,12 @@ use super::url::RedisSettings;
 use crate::error::Error;
 use crate::store::net::hosts::{Address, any_of};
 
+/// The primary that a sentinel has named.
+pub(super) struct Report {
+    pub sentinel: Address,
+    pub primary: Address,
+}
+
 /// Asks the sentinels for the primary of a service.
 ///
 /// `failed` is the address of a server that has just failed. It is returned only if no sentinel
@@ -19,22 +25,38 @@ pub(super) fn primary(
     service: &str,
     failed: Option<&Address>,
     deadline: Instant,
-) -> Result<Address, Error> {
+) -> Result<Report, Error> {
     let mut last = None;
     let new = any_of(&settings.servers, deadline, |sentinel, deadline| {
-        let primary = request(sentinel, settings, service, deadline)?;
-        if Some(&primary) == failed {
-            last = Some(primary);
+        let mut connection = connect(sentinel, settings, deadline)?;
+        let primary = request(&mut connection, sentinel, settings, service, deadline)?;
+        let report = Report { sentinel: sentinel.clone(), primary };
+        if Some(&report.primary) == failed {
+            last = Some(report);
             return Err(Error::store(format!(
                 "the sentinel at {sentinel} knows no new primary yet; try again shortly"
             )));
         }
-        Ok(primary)
+        Ok(report)
     });
     new.or_else(|error| last.ok_or(error))
 }
 
-fn request(
+pub(super) fn connect(
+    sentinel: &Address,
+    settings: &RedisSettings,
+    deadline: Instant,
+) -> Result<RedisConnection, Error> {
+    let mut connection = RedisConnection::connect(sentinel, settings, deadline)?;
+    if let Some(login) = &settings.sentinel_login {
+        connection.authenticate(sentinel, login, deadline)?;
+    }
+    Ok(connection)
+}
+
+/// Asks one sentinel for the primary of a service.
+pub(super) fn request(
+    connection: &mut RedisConnection,
     sentinel: &Address,
     settings: &RedisSettings,
     service: &str,
@@ -42,10 +64,6 @@ fn request(
 ) -> Result<Address, Error> {
     let mut command = redis::cmd("SENTINEL");
     command.arg("get-master-addr-by-name").arg(service);
-    let mut connection = RedisConnection::connect(sentinel, settings, deadline)?;
-    if let Some(login) = &settings.sentinel_login {
-        connection.authenticate(sentinel, login, deadline)?;
-    }
     let mut reply = connection.request(sentinel, &command, deadline)?;
     if reply.as_ref().is_err_and(|server_error| server_error.code() == "NOAUTH") {
         connection.authenticate(sentinel, &settings.login, deadline)?;
