@@ -13,7 +13,7 @@ from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from typing import TYPE_CHECKING, Any, Awaitable, Callable, Coroutine, List, Optional, cast
 
-from .._common.green_threads import new_thread
+from .._common.green_threads import Condition, start_beside_sockets
 from .._common.loops import run_blocking, sleep, spawn
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ def send_detached(send: Callable[[], Coroutine[Any, Any, LiveResponse]], shared:
     shared.wake_caller = fail
     try:
         start_thread("onceflight-request", run)
-        return outcome.result()
+        return _wait_for_result(outcome)
     except BaseException:
         if outcome.cancel():  # Ctrl-C or another signal handler has interrupted the wait.
             shared.leave()
@@ -113,10 +113,24 @@ def leave_async(shared: SharedRequest, scope: Any) -> None:
         scope.cancel()
 
 
+def _wait_for_result(outcome: Future[LiveResponse]) -> LiveResponse:
+    """Unlike ``Future.result``, this lets the request run if a greenlet of this thread sends it."""
+    done = Condition()
+
+    def notify(finished: object) -> None:
+        with done:
+            done.notify_all()
+
+    outcome.add_done_callback(notify)
+    with done:
+        done.wait_for(outcome.done)
+    return outcome.result()
+
+
 def start_thread(name: str, run: Callable[[], None]) -> None:
     """Starts a thread with the caller's context. If that is impossible, runs the function on this thread."""
     context = copy_context()
     if not sys.is_finalizing():
         with suppress(RuntimeError):
-            return new_thread(target=context.run, args=[run], name=name, daemon=True).start()
+            return start_beside_sockets(name, lambda: context.run(run))
     context.run(run)

@@ -6,10 +6,10 @@ response first. If the response is too long to share, the thread or task stops, 
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from typing import TYPE_CHECKING, Any, AsyncIterator, Callable, Deque, Iterator, Optional
 
+from .._common.green_threads import Condition
 from .._common.loops import spawn
 from .detached import leave_async, start_thread
 
@@ -44,7 +44,7 @@ class ReadAhead(_ReadAhead):
 
     def __init__(self, *response: Any) -> None:
         super().__init__(*response)
-        self._changed = threading.Condition()
+        self._changed = Condition()
 
     def start(self) -> None:
         self._shared.wake_caller = self._time_out
@@ -53,7 +53,7 @@ class ReadAhead(_ReadAhead):
     def _time_out(self, error: BaseException) -> None:
         with self._changed:
             self._timeout = error
-            self._changed.notify()
+            self._changed.notify_all()
 
     def _run(self) -> None:
         try:
@@ -61,7 +61,7 @@ class ReadAhead(_ReadAhead):
                 # The lock is not held, because this call may run the user's `on_event` callback.
                 should_continue = self._buffer_chunk(chunk)
                 with self._changed:
-                    self._changed.notify()
+                    self._changed.notify_all()
                 if not should_continue:
                     break
             else:
@@ -70,7 +70,7 @@ class ReadAhead(_ReadAhead):
             self._end(error)
         with self._changed:
             self._is_done, is_closed = True, self._is_closed
-            self._changed.notify()
+            self._changed.notify_all()
         if is_closed:
             self._close()
 
