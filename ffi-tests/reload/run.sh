@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Follows the manual's recipe for reloading a plugin, in C and C++: ffi-tests/reload/run.sh LIBRARIES
 #
-# Two builds of each plugin get the flags that the manual names, and each build must use its own symbols.
+# Two builds of each plugin get the flags that the manual names, and each build must use its own symbols. With those
+# flags, a plugin must still read its host's objects.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(dirname "$(dirname "$here")")
@@ -34,3 +35,9 @@ reloads() {
 gcc -std=c99 -Wall -Wextra -Wpedantic -Werror "$here/host.c" -ldl -o "$work/host"
 reloads no gcc -std=c99 $flags "$here/plugin.c" $static
 reloads yes g++ -std=c++17 $flags $(advised -f) "$here/plugin.cpp" $shared
+
+# The macro makes libstdc++ compare types by address, as libc++ does.
+objects="-std=c++17 -Wall -Wextra -Wpedantic -Werror -I$root/include -D__GXX_MERGED_TYPEINFO_NAMES=1 $here/objects.cpp"
+g++ $objects -DPLUGIN -fPIC -shared $(advised -f) $shared -o "$work/objects.so"
+g++ $objects -rdynamic $shared -ldl -o "$work/objects"
+prints "class,template," "$work/objects" "$work/objects.so"
