@@ -4,8 +4,8 @@ use std::any::Any;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use onceflight::IdempotencyTable;
 use onceflight::store::{self, RecordKey, Settled};
+use onceflight::{ErrorKind, IdempotencyTable};
 use test_support::authority::Authority;
 use test_support::proxy::Proxy;
 
@@ -92,6 +92,7 @@ fn server_certificates_are_verified(start: Start) {
     assert_eq!(use_once(&(trusting(&by_name, &ours) + "&sslmode=verify-ca")), Ok(()));
     fails(&trusting(&good.secure, &other), "CA that this system doesn't trust");
     fails(&good.secure, "CA that this system doesn't trust"); // Verification is the default.
+    assert_eq!(store::open(&good.secure).unwrap_err().kind(), ErrorKind::Invalid);
     assert_eq!(use_once(&format!("{}?sslmode=require", good.secure)), Ok(()));
     fails(&good.plain, if good.plain.starts_with("redis") { "rediss://" } else { "memcacheds://" });
 }
