@@ -217,7 +217,7 @@ class Jobs(Case):
 
     def test_result_is_replayed(self) -> None:
         for key, expected in [("succeeded", 0), ("failed", 3)]:
-            code, output, errors = self.job("--key", key)
+            code, output, errors = self.job("--key", key, "--ttl", "36500d")
             self.assertEqual((code, output), (expected, b"out \xff\n"))
             self.assertIn(b"err", errors.splitlines())
 
@@ -245,7 +245,7 @@ class JobsOf182a19c(Jobs):
     fixture = "182a19c/jobs"
 
     def test_uncaptured_job_replays_its_exit_code(self) -> None:
-        self.assertEqual(self.job("--key", "uncaptured", "--no-capture")[:2], (5, b""))
+        self.assertEqual(self.job("--key", "uncaptured", "--ttl", "36500d", "--no-capture")[:2], (5, b""))
 
     def test_jobs_are_listed(self) -> None:
         jobs = json.loads(call(self.store, "inspect", "--json")[1])
@@ -265,7 +265,7 @@ class JobsOf82f168f(JobsOf182a19c):
         self.assertEqual(outcomes["unstarted"], ("cancelled", NOT_FOUND))
 
     def test_restored_result_is_replayed(self) -> None:
-        self.assertEqual(self.job("--key", "restored")[:2], (7, b"out \xff\n"))
+        self.assertEqual(self.job("--key", "restored", "--ttl", "36500d")[:2], (7, b"out \xff\n"))
 
 
 class JobsOf30fc792(JobsOf82f168f):
