@@ -80,8 +80,6 @@ def make_targets(arguments: argparse.Namespace, checkout: Path, libraries: Path,
     release = "current" if checkout == ROOT else "previous"
     environment = {"PYTHONPATH": str(checkout / "python"), "ONCEFLIGHT_LIBRARY": str(libraries / "libonceflight.so")}
     for adapter in arguments.adapters:
-        if adapter == "cpp-dispatcher" and not has_dispatcher(checkout):
-            continue
         command = arguments.command or build(adapter, checkout, libraries, Path(scratch, release))
         for store in arguments.stores:
             tags = {release, adapter, adapter.partition("-")[0], "memory" if store == "memory" else "store"}
@@ -90,10 +88,6 @@ def make_targets(arguments: argparse.Namespace, checkout: Path, libraries: Path,
                 tags.discard("ttl_from")
             name = f"{adapter} on {store}" + (" in the previous release" if release == "previous" else "")
             yield Target(name, command, {} if arguments.command else environment, url_of(store), tags)
-
-
-def has_dispatcher(checkout: Path) -> bool:
-    return (checkout / "include/onceflight-async.hpp").exists()
 
 
 def build(adapter: str, checkout: Path, libraries: Path, folder: Path) -> list[str]:
@@ -111,8 +105,6 @@ def build(adapter: str, checkout: Path, libraries: Path, folder: Path) -> list[s
     compiler = ["cc", "-std=c11"] if language == "c" else ["c++", "-std=c++17"]
     source = HERE / f"adapters/{language}.{language}"
     flags = ["-Wall", "-Wextra", "-Werror", "-pthread", f"-I{checkout}/include", f"-Wl,-rpath,{folder}"]
-    if not has_dispatcher(checkout):
-        flags.append("-DWITHOUT_DISPATCHER")
     program = folder / language
     if not program.exists():  # Both adapters for C++ are one program.
         subprocess.run([*compiler, *flags, source, libraries / "libonceflight.so", "-o", program], check=True)

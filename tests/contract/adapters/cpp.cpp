@@ -1,9 +1,7 @@
 // The adapter for C++. It executes the driver's commands, which ../README.md describes. With the
 // argument `dispatcher`, it calls Dispatcher::run instead of Table::run.
 #include <onceflight.hpp>
-#ifndef WITHOUT_DISPATCHER
 #include <onceflight-async.hpp>
-#endif
 
 #include <future>
 #include <iostream>
@@ -137,7 +135,6 @@ std::string run_blocking(const Table &table, const Command &command, std::future
     return table.run(request_of(command), [&] { return value_of(work()); }).body();
 }
 
-#ifndef WITHOUT_DISPATCHER
 // Calls Dispatcher::run with work that ends on another thread, and waits for a handler.
 template <typename T>
 auto dispatch(const Table &table, const Command &command, std::future<Command> &next, T (*produce)(const Command &))
@@ -167,7 +164,6 @@ std::string run_with_dispatcher(const Table &table, const Command &command, std:
         return *dispatch(table, command, next, value_with_ttl_of);
     return dispatch(table, command, next, value_of).body();
 }
-#endif
 
 std::string begin(const Table &table, const Command &command, std::future<Command> &next)
 {
@@ -225,13 +221,11 @@ std::string execute(std::shared_ptr<Table> &table, const Command &command)
 
 } // namespace
 
-int main([[maybe_unused]] int argc, [[maybe_unused]] char **argv)
+int main(int argc, char **argv)
 {
     auto run = run_blocking;
-#ifndef WITHOUT_DISPATCHER
     if (argc > 1 && argv[1] == std::string("dispatcher"))
         run = run_with_dispatcher;
-#endif
     std::cin.tie(nullptr); // Otherwise reading would flush the output without its lock.
     std::shared_ptr<Table> table;
     std::map<std::string, std::promise<Command>> endings;
