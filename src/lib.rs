@@ -62,8 +62,6 @@ pub mod http;
 pub mod idempotency;
 #[cfg(feature = "tower")]
 pub mod layers;
-#[cfg(feature = "http")]
-mod legacy;
 mod platform;
 // A response is a manually allocated block that C refers to by pointer.
 #[allow(unsafe_code)]

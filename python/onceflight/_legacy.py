@@ -1,6 +1,6 @@
 """Reads the data that earlier releases stored. Each function names the format that needs it.
 
-Nothing here serves a process of an earlier release. ``src/legacy`` has the formats that the C library reads, and
+Nothing here serves a process of an earlier release. ``src/http/legacy`` has the formats that the C library reads, and
 ``tests/released/stored`` has examples.
 
 A few formats need no code of their own, because they only lack something:

@@ -17,7 +17,7 @@ pub(crate) const NO: HeaderValue = HeaderValue::from_static("no");
 pub(crate) const ATTEMPT: &str = "onceflight-attempt";
 
 /// The header that marks a response as a replay.
-pub(crate) const REPLAYED: &str = "Idempotent-Replayed";
+pub(super) const REPLAYED: &str = "Idempotent-Replayed";
 
 /// A header's name and value.
 pub(crate) type HeaderField<'f> = (&'f [u8], &'f [u8]);

@@ -11,6 +11,7 @@ use onceflight::http::{Builder, Idempotency};
 use onceflight::store::{
     Claim, Claimed, Held, MemoryStore, Record, RecordKey, Response, Store, Token,
 };
+use test_support::polling::eventually;
 
 use crate::flaky::{Fault, Flaky, Operation};
 use crate::support::response_with;
@@ -38,7 +39,7 @@ fn claim_with(token: Token, fingerprint: &[u8], lease: Duration) -> Claim<'_> {
         token,
         fingerprint: Some(fingerprint),
         lease: Some(lease),
-        keep: None,
+        keep: Some(lease),
         take_over: true,
         watch: false,
         following: None,
@@ -140,6 +141,38 @@ fn unreadable_marker_fails_no_request_and_is_read_again() {
     for (key, calls) in expected {
         assert_eq!(count(&server, &flaky, key), ("executed".into(), calls), "{key}");
     }
+}
+
+#[test]
+fn silent_marker_delays_only_the_first_request() {
+    let store = MemoryStore::new();
+    mark(&store);
+    let flaky = Flaky::over(&store);
+    let options = IdempotencyTable::builder().store_timeout(Duration::from_secs(2));
+    let server = Idempotency::new(options.over(flaky.clone()).unwrap());
+    let _never_opened = flaky.hold_next(Operation::Read);
+    assert_eq!(count(&server, &flaky, "a").0, "executed");
+    // Both requests search for a legacy name, and neither reads the marker.
+    for key in ["b", "c"] {
+        assert_eq!(count(&server, &flaky, key), ("executed".into(), 3), "{key}");
+    }
+}
+
+#[test]
+fn store_is_marked_despite_failed_claims() {
+    let store = MemoryStore::new();
+    let (server, flaky) = start(&store, Idempotency::builder());
+    flaky.every(Operation::Claim, Fault::Fail);
+    assert_eq!(count(&server, &flaky, "a").0, "unavailable");
+    flaky.clear_faults();
+    // The request's claim succeeds, and the marker's first claim fails.
+    flaky.hold_next(Operation::Claim).open();
+    flaky.next(Operation::Claim, Fault::Fail);
+    let marker = RecordKey::new("\0onceflight: formats", "no legacy HTTP names").unwrap();
+    eventually("the store is marked", || {
+        count(&server, &flaky, "b");
+        store.read(&marker, soon()).unwrap()
+    });
 }
 
 #[test]

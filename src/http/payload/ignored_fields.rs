@@ -6,7 +6,7 @@
 //! [`ORIGINAL_TOKENS`]. A new entry in [`WORDS`] or [`NAMES`] can therefore cause a 422 for a
 //! request that is sent before an upgrade and retried after it. This happens if the request has the
 //! new field and also a field that is already in `WORDS` or `NAMES`. To add an entry, make
-//! `legacy/http/names.rs` also try the previous lists.
+//! `legacy/names.rs` also try the previous lists.
 
 use std::cell::Cell;
 

@@ -1,7 +1,7 @@
 //! Computes the canonical form of a request body, so that a retry matches even if it is serialized
 //! differently.
 //!
-//! The resulting fingerprints are stored. If you change this module, `legacy/http/names.rs` must
+//! The resulting fingerprints are stored. If you change this module, `legacy/names.rs` must
 //! still be able to compute those of existing records. `docs/design/fingerprint.md` defines the
 //! format.
 
@@ -9,7 +9,7 @@ mod fields;
 mod form;
 mod ignored_fields;
 mod json;
-pub(crate) mod multipart;
+pub(super) mod multipart;
 #[cfg(test)]
 mod tests;
 mod unpack;

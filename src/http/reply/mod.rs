@@ -56,7 +56,7 @@ impl Rules {
             Ok(stored) if stored.is_undecided() => {
                 return self.refusal(to, &Problem::OutcomeUnknown);
             }
-            // A copy (see `legacy/http/copy.rs`) doesn't record who may read it, so no caller gets
+            // A copy (see `legacy/copy.rs`) doesn't record who may read it, so no caller gets
             // its response.
             Ok(stored) if stored.is_copy() => return self.refusal(to, &Problem::CarriedOut),
             Ok(stored) => stored,

@@ -7,7 +7,8 @@ use http::Request;
 use super::Idempotency;
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
-use crate::http::reader::has_mark;
+use crate::http::legacy::copy::without_copies;
+use crate::http::name::extends;
 use crate::idempotency::IdempotencyTable;
 use crate::store::{RecordKey, Store};
 
@@ -72,8 +73,7 @@ impl IdempotencyTable {
     }
 }
 
-/// Returns the records whose keys consist of the key in `name` and a host or caller suffix. Copies
-/// (`legacy/http/copy.rs`) are excluded.
+/// Returns the records whose keys consist of the key in `name` and a host or caller suffix.
 fn find_with_suffix(
     store: &dyn Store,
     name: &RecordKey,
@@ -97,16 +97,5 @@ fn find_with_suffix(
             break;
         }
     }
-    // The name of a unique key's record has no caller suffix, but the names of its copies do.
-    let is_unique = |name: &RecordKey| {
-        let record = store.read(name, deadline).ok().flatten();
-        record.and_then(|it| it.fingerprint).is_some_and(|it| has_mark(&it))
-    };
-    let is_copy = |name: &RecordKey| found.iter().any(|it| extends(name, it) && is_unique(it));
-    Ok(found.iter().filter(|it| !is_copy(it)).cloned().collect())
-}
-
-/// Returns whether `name` is `other` followed by a host or caller suffix.
-fn extends(name: &RecordKey, other: &RecordKey) -> bool {
-    name.key().strip_prefix(other.key()).is_some_and(|rest| rest.starts_with(b"@"))
+    Ok(without_copies(store, &found, deadline))
 }

@@ -1,22 +1,6 @@
 //! The principal under which the proxy of 31359f1 and 0fa65cf stored a caller's records. It
 //! consists of the host and the caller, or of the caller alone if keys weren't scoped by host.
 
-use http::HeaderMap;
-
-use crate::http::Builder;
-
-impl Builder {
-    /// Sets the principal under which an earlier proxy stored a request's record. This is for the
-    /// `onceflight` binary.
-    #[doc(hidden)]
-    pub fn legacy_principal(
-        self,
-        principal: impl Fn(&HeaderMap) -> Vec<u8> + Send + Sync + 'static,
-    ) -> Self {
-        self.with(|rules| rules.legacy_principal = Some(Box::new(principal)))
-    }
-}
-
 /// Returns a caller's principal. The host is in lowercase, and without its default port.
 pub fn legacy_principal(host: Option<&[u8]>, is_https: bool, caller: &[u8]) -> Vec<u8> {
     let Some(host) = host else { return caller.into() };

@@ -1,0 +1,136 @@
+//! Decides once per store whether requests must look for records under legacy names.
+//!
+//! A store that is empty at its first request with a key can never have such records. The table
+//! then stores a permanent *marker* record, which tells all later processes so. A store that has
+//! records but no marker is searched for good, because some records never expire.
+//!
+//! Every failure errs towards searching: a marker that is lost, or that another process hasn't
+//! written yet, costs reads but hides no record.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use crate::error::Error;
+use crate::idempotency::internal::{Lane, PERMANENT_TTL, StoreTable, internal_claim};
+use crate::platform::clock;
+use crate::store::{Claimed, Held, RecordKey, Response, Store, Token};
+
+const MARKER_SCOPE: &[u8] = b"\0onceflight: formats";
+const MARKER_KEY: &[u8] = b"no legacy HTTP names";
+
+/// After an inspection has timed out, requests make none for this long.
+const TIMEOUT_BACKOFF: Duration = Duration::from_secs(10);
+
+/// What a process knows about its store's marker.
+#[derive(Debug, Default)]
+pub(crate) struct Marker {
+    has_legacy_names: OnceLock<bool>,
+    /// Whether the store was empty, and the marker is neither stored nor being written.
+    is_unwritten: AtomicBool,
+    backoff_until: AtomicU64,
+}
+
+/// A `Keyed` refers to its server's marker, which is no part of the request's identity.
+impl PartialEq for Marker {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Marker {}
+
+enum Contents {
+    Empty,
+    Marked,
+    Unmarked,
+}
+
+impl Marker {
+    /// Returns whether a request must call [`Self::has_legacy_names`] and
+    /// [`Self::write_if_pending`]. This never calls the store.
+    pub fn needs_check(&self, table: &StoreTable) -> bool {
+        let is_new = self.has_legacy_names.get() == Some(&false);
+        !table.is_in_memory() && (!is_new || self.is_unwritten.load(Relaxed))
+    }
+
+    /// Returns `false` if the store has no legacy names. The first call inspects the store.
+    pub fn has_legacy_names(&self, store: &dyn Store, deadline: Instant) -> bool {
+        if self.has_legacy_names.get().is_none() && clock::passed(self.backoff_until.load(Relaxed))
+        {
+            // The request keeps half of its time, because its own record may be on another server
+            // than the marker.
+            let now = Instant::now();
+            let deadline = now + deadline.saturating_duration_since(now) / 2;
+            match inspect(store, deadline) {
+                Ok(contents) => {
+                    self.is_unwritten.fetch_or(matches!(contents, Contents::Empty), Relaxed);
+                    let _ = self.has_legacy_names.set(matches!(contents, Contents::Unmarked));
+                }
+                Err(_) if Instant::now() >= deadline => {
+                    self.backoff_until.store(clock::from_now(TIMEOUT_BACKOFF), Relaxed);
+                }
+                // The failure has cost little time, so the next request asks again.
+                Err(_) => {}
+            }
+        }
+        self.has_legacy_names.get().copied().unwrap_or(true)
+    }
+
+    /// Marks a store that was empty. A worker does that, because the caller's transaction may hold
+    /// SQLite's write lock. Call this after the request's claim: an SQLite transaction that has
+    /// only read so far can't write once another connection has written.
+    pub fn write_if_pending(self: &Arc<Self>, table: &StoreTable) {
+        if !self.is_unwritten.load(Relaxed) || !self.is_unwritten.swap(false, Relaxed) {
+            return;
+        }
+        let this = Arc::clone(self);
+        let store = Arc::clone(&table.store);
+        let timeout = table.config().store_timeout;
+        table.pool.run_unless_closed(Lane::Settle, move || {
+            if write_marker(&*store, clock::instant_after(timeout)).is_err() {
+                this.is_unwritten.store(true, Relaxed);
+            }
+        });
+    }
+}
+
+/// Marks a store if it is new. The proxy calls this before it stores a record of its own, which
+/// would make a new store look like an old one.
+///
+/// # Errors
+/// Those of the store.
+pub fn mark_if_new(store: &dyn Store, deadline: Instant) -> Result<(), Error> {
+    match inspect(store, deadline)? {
+        Contents::Empty => write_marker(store, deadline),
+        Contents::Marked | Contents::Unmarked => Ok(()),
+    }
+}
+
+fn inspect(store: &dyn Store, deadline: Instant) -> Result<Contents, Error> {
+    let is_marked = || store.read(&marker_key(), deadline).map(|record| record.is_some());
+    if is_marked()? {
+        return Ok(Contents::Marked);
+    }
+    if store.is_empty(deadline).unwrap_or(false) {
+        return Ok(Contents::Empty);
+    }
+    // Somebody else may have written the marker since the first read.
+    Ok(if is_marked()? { Contents::Marked } else { Contents::Unmarked })
+}
+
+fn marker_key() -> RecordKey {
+    RecordKey::new(MARKER_SCOPE, MARKER_KEY).expect("the scope is within the length limit")
+}
+
+/// Writes the marker unless it exists. If this process dies after the claim, the unfinished record
+/// still serves as the marker. It has no lease, so it never awaits an operator's decision.
+fn write_marker(store: &dyn Store, deadline: Instant) -> Result<(), Error> {
+    let key = marker_key();
+    let token = Token::draw()?;
+    if let Claimed::Lead(grant) = store.claim(&key, &internal_claim(token, None, None), deadline)? {
+        let held = Held { token, epoch: grant.epoch };
+        let _ = store.complete(&key, held, &Response::new(0, b""), PERMANENT_TTL, deadline)?;
+    }
+    Ok(())
+}
