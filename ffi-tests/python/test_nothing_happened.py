@@ -1,11 +1,15 @@
 """Tests that ``NothingHappened`` restores a key's previous state, even with ``at_most_once``."""
 
 import asyncio
+import threading
 import unittest
 
-from onceflight import Lead, NothingHappened, Table, Unknown
+from onceflight import Lead, NothingHappened, Table, Unknown, dedupe
 
 from stores import Sqlite
+from support import PATIENCE, Thread, until_waiting
+
+ORDERS = range(4)
 
 
 def declined():
@@ -83,6 +87,82 @@ class Keys(Sqlite, unittest.TestCase):
             for _ in range(2):
                 self.assertRaises(NothingHappened, table.run, "k", pay)
             self.assertEqual(table.run("k", lambda: "paid"), "paid")
+
+
+class SoldOut(NothingHappened):
+    __slots__ = ("product",)
+
+    def __init__(self, *, product):
+        super().__init__("sold out")
+        self.product = product
+
+
+class SharedHelper(Sqlite, unittest.TestCase):
+    """Overlapping orders share one execution of a helper, which declines."""
+
+    def check_orders(self, helper_of):
+        """``helper_of(stock)`` returns the helper. Only a helper with ``at_most_once`` blocks the orders."""
+        for url in "memory:", self.url:
+            for at_most_once in False, True:
+                with self.subTest(url[:6], at_most_once=at_most_once):
+                    with Table(url, at_most_once=at_most_once, completed_ttl=60) as stock:
+                        self.place_orders(helper_of(stock), are_blocked=at_most_once)
+
+    def place_orders(self, helper, are_blocked):
+        orders = Table(at_most_once=True, completed_ttl=60)
+
+        def place(order):
+            try:
+                orders.run(order, helper)
+            except SoldOut as error:
+                return str(error), error.response, error.product, type(error.__cause__)
+
+        threads = [Thread(place, order) for order in ORDERS]
+        for thread in threads:
+            self.assertEqual(thread.result(), ("sold out", "sold out", "tea", KeyError))
+        for order in ORDERS:
+            if are_blocked:
+                self.assertRaises(Unknown, orders.run, order, self.fail)
+            else:
+                self.assertEqual(orders.run(order, lambda: "paid"), "paid")
+
+    def decline_all(self, stock):
+        until_waiting(stock, len(ORDERS) - 1)
+        raise SoldOut(product="tea") from KeyError()
+
+    def test_threads(self):
+        self.check_orders(lambda stock: lambda: stock.run("tea", lambda: self.decline_all(stock)))
+
+    def test_tasks(self):
+        def helper_of(stock):
+            return lambda: asyncio.run(stock.aio.run("tea", lambda: asyncio.to_thread(self.decline_all, stock)))
+
+        self.check_orders(helper_of)
+
+    def test_batches(self):
+        self.check_orders(lambda stock: lambda: stock.run_many(["tea"], lambda keys: self.decline_all(stock)))
+
+    def test_generators(self):
+        for background in True, False:
+
+            def helper_of(stock, background=background):
+                all_reading = threading.Barrier(len(ORDERS), timeout=PATIENCE)
+
+                @dedupe(stock, key=str, scope="shelves", background=background)
+                def shelves(product):
+                    yield "first"
+                    has_readers.wait(PATIENCE)
+                    raise SoldOut(product=product) from KeyError()
+
+                def helper():
+                    for _ in shelves("tea"):
+                        all_reading.wait()
+                        has_readers.set()
+
+                has_readers = threading.Event()
+                return helper
+
+            self.check_orders(helper_of)
 
 
 if __name__ == "__main__":

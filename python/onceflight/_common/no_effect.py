@@ -4,11 +4,14 @@ It releases every key that it passes through, up to and including the first that
 key further out may have had an effect before it called the inner work, so for that key it is an ordinary exception.
 
 The exception records when it has released such a key. Work that started later has raised the same object again.
+Each follower gets its own copy, because that record concerns only the keys around one caller.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from time import monotonic
+from types import MemberDescriptorType
 
 from ..errors import NothingHappened
 
@@ -22,3 +25,23 @@ def consume(error: BaseException | None) -> None:
     """Records that ``error`` has released a key with ``at_most_once``."""
     if isinstance(error, NothingHappened):
         error._released_at = monotonic()
+
+
+def unshared(error: BaseException) -> BaseException:
+    """Returns a copy of a ``NothingHappened`` in its current state, or any other exception itself."""
+    if not isinstance(error, NothingHappened):
+        return error
+    # `copy.copy` would call `__init__` with `args`, which a subclass may not accept.
+    kind = type(error)
+    clone = kind.__new__(kind, *error.args)
+    vars(clone).update(vars(error))
+    clone.args = error.args
+    clone.__cause__ = error.__cause__
+    clone.__context__ = error.__context__
+    # These descriptors cover `__suppress_context__`, and the `__slots__` of subclasses.
+    for base in kind.__mro__:
+        for member in vars(base).values():
+            if isinstance(member, MemberDescriptorType):
+                with suppress(AttributeError):
+                    member.__set__(clone, member.__get__(error))
+    return clone.with_traceback(error.__traceback__)
