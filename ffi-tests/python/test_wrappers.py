@@ -4,12 +4,14 @@ import asyncio
 import functools
 import inspect
 import itertools
+import math
 import unittest
+from unittest import mock
 
 from onceflight import Table, dedupe
 
 from stores import Sqlite
-from support import Thread, until_waiting
+from support import Thread, until, until_waiting
 
 LONG = 3600
 SPELLINGS = [{}, {"currency": "EUR"}, {"tax": True}, {"currency": "EUR", "tax": True}]
@@ -129,8 +131,61 @@ class Store(Sqlite, Cases, unittest.TestCase):
         dedupe(table, scope="price", ttl=LONG)(in_dollars(signature))("tea", tax=True)
         result, generation = sorted(record.key for record in table.records())
         self.assertRegex(generation, rb"^price\0\xffgeneration:[0-9a-f]{64}$")
-        suffix = b"\xffexplicit:tax\xffgeneration:" + table.run(generation, self.fail).encode()
+        suffix = b"\xffexplicit:tax\xffgeneration:" + table.run(generation, self.fail)[0].encode()
         self.assertEqual(result, b"price\0\xffargs:product=3:teacurrency=3:EURtax=5:\xffTrue" + suffix)
+
+    def wait_for_ttl(self, seconds):
+        table = self.table()
+        table.run("timer", str, ttl=seconds)
+        until(lambda: table.look_up("timer") is None)
+
+    @mock.patch("onceflight._dedupe.generations.MARGIN", 2)
+    def test_generation_outlasts_a_ttl_from_the_result(self):
+        prices = []
+        for ttl in (LONG, math.inf):
+            kinds = each_kind(lambda function: function)
+            for function, get in itertools.islice(kinds, 2):  # Generators reject a TTL function.
+                price = self.decorate(function, str(len(prices)), ttl=lambda _, ttl=ttl: ttl)
+                prices.append((price, get, get(price, {"tax": True})))
+        self.wait_for_ttl(2.5)
+        for price, get, first in prices:
+            self.assertEqual(get(price, {"tax": True}), first)
+
+    @mock.patch("onceflight._dedupe.generations.MARGIN", 1)
+    def test_generation_outlasts_a_stale_result(self):
+        fetch = mock.Mock(side_effect=["old", ConnectionError])
+        price = self.decorate(
+            in_dollars(lambda product, tax=True, **_: fetch()), ttl=0.1, stale_for=LONG, background=False
+        )
+        price("tea", tax=True)
+        self.wait_for_ttl(1.5)
+        with self.assertLogs("onceflight"):
+            self.assertEqual(price("tea", tax=True), "old")
+
+    @mock.patch("onceflight._dedupe.generations.MARGIN", 2)
+    def test_later_result_extends_the_generation(self):
+        def with_two_ttls(function):
+            return [self.decorate(function, str(id(function.__code__)), ttl=ttl) for ttl in (0.1, LONG)]
+
+        prices = []
+        for (brief, lasting), get in each_kind(with_two_ttls):
+            get(brief, {"currency": "EUR"})
+            prices.append((lasting, get, get(lasting, {"tax": True})))
+        self.wait_for_ttl(2.5)
+        for price, get, first in prices:
+            self.assertEqual(get(price, {"tax": True}), first)
+
+    def test_extension_does_not_undo_a_forget_during_the_work(self):
+        numbers = itertools.count()
+
+        def fetch(product, tax=True, **_):
+            number = next(numbers)
+            if number == 0:
+                elsewhere.forget(product)
+            return number
+
+        price, elsewhere = (self.decorate(in_dollars(fetch), ttl=lambda _: 1000 * LONG) for _ in range(2))
+        self.assertEqual([price("tea", tax=True) for _ in range(3)], [0, 1, 1])
 
 
 if __name__ == "__main__":

@@ -4,6 +4,7 @@
 |-|-|
 | ``arguments``, ``owners``, ``scope`` | derive a call's key from its arguments, its instance and its function |
 | ``spellings`` | separates the calls that spell out a default value, if a wrapper may supply another |
+| ``generations`` | lets ``forget`` reach all spellings in a store |
 | ``module_check`` | warns when a store holds a function's results under another module's name |
 | ``call``, ``container_copies`` | protect a result from arguments that change while the work runs |
 | ``fast_path`` | finds a fresh result without calling the library |

@@ -50,7 +50,11 @@ class Call(partial):  # type: ignore[type-arg]
 
     def __call__(self) -> Any:
         self.has_started = True
-        return self._fn(*self._args, **self._kwargs)
+        spellings = self._names.spellings
+        if spellings is None or not spellings.needs_generation(self._name):
+            return self._fn(*self._args, **self._kwargs)
+        key = spellings.generation_key(self._args, self._kwargs)  # The function may change its arguments.
+        return spellings.generations.outlast(key, self._fn(*self._args, **self._kwargs))
 
     def __enter__(self) -> Call:
         self._token = current_call.set(weakref.ref(self))
