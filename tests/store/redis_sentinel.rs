@@ -4,6 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use onceflight::store::{self, Claimed, RecordKey, Settled};
 
@@ -144,24 +145,31 @@ fn planned_failover_is_followed_while_the_old_primary_accepts_writes() {
 }
 
 #[test]
-fn only_a_changed_answer_is_followed_and_a_silent_sentinel_is_passed_over() {
-    let [current, outdated, next, unrelated] = [(); 4].map(|()| Server::start(&[]));
-    let first = Sentinel::with(&current, 1, "");
-    let second = Sentinel::with(&outdated, 1, "");
+fn only_a_changed_answer_is_followed_and_silent_sentinels_do_not_delay_it() {
+    // Polling these in turn would take a second for each of them, in every round.
+    const SILENT_SENTINELS: usize = 12;
+    const LIMIT_UNDER_LOAD: Duration = Duration::from_secs(8);
+
     // Sentinels of one primary would find each other, and their requests would look like polls.
-    let third = Sentinel::with(&unrelated, 1, "");
-    for sentinel in [&first, &second, &third] {
+    let [current, outdated, next] = [(); 3].map(|()| Server::start(&[]));
+    let first = Sentinel::with(&current, 1, "");
+    let last = Sentinel::with(&outdated, 1, "");
+    for sentinel in [&first, &last] {
         eventually_slow("a sentinel", || sentinel.query::<()>(&["PING"]));
     }
-    let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let silent_port = silent.local_addr().expect("an address").port();
-    let store = open_store(&[first.port, silent_port, second.port, third.port]);
+    let silent = [(); SILENT_SENTINELS].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let mut ports = vec![first.port];
+    ports.extend(silent.iter().map(|listener| listener.local_addr().expect("an address").port()));
+    ports.push(last.port);
+    let store = open_store(&ports);
 
-    // The sentinels are polled in order, so the second has answered by then.
-    eventually_slow("a poll of the last sentinel", || third.is_polled().then_some(()));
+    eventually_slow("a poll of the last sentinel", || last.is_polled().then_some(()));
     assert!(writes_to(&store, &current));
-    second.switch_to(&next);
+    last.switch_to(&next);
+    let switched_at = Instant::now();
     eventually_slow("a write to the new primary", || writes_to(&store, &next).then_some(()));
+    let delay = switched_at.elapsed();
+    assert!(delay < LIMIT_UNDER_LOAD, "{delay:?}");
 }
 
 #[test]
