@@ -97,7 +97,7 @@ fn piped_input_is_deduplicated_only_with_a_key() {
 #[test]
 fn piped_input_without_a_key_is_rejected_with_once_a_or_at_most_once() {
     let site = Site::new();
-    for flag in ["--once-a day", "--at-most-once"] {
+    for flag in ["--once-a day", "--ttl 0 --at-most-once"] {
         let rejected = site.shell(&format!("echo one | $PROGRAM run {flag} cat"));
         rejected.assert_exit(125, "").assert_stderr("add --key, or </dev/null");
     }

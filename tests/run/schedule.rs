@@ -40,6 +40,20 @@ fn key_alone_rejects_the_next_start_of_a_frequent_job() {
 }
 
 #[test]
+fn remedies_for_key_alone_work_after_a_run_with_at_most_once() {
+    for (first_flags, later_flags) in
+        [("--ttl 0 --anew", "--ttl 0"), ("--once-a minute", "--once-a minute")]
+    {
+        let site = site();
+        let start = |time, flags| start_at(&site, "UTC0", time, &format!("--at-most-once {flags}"));
+        start("05-07 10:00:00", "").assert_exit(0, "1\n");
+        start("05-07 10:01:00", "").assert_exit(125, "").assert_stderr("--ttl 0 --anew");
+        start("05-07 10:01:00", first_flags).assert_exit(0, "2\n");
+        start("05-07 10:02:00", later_flags).assert_exit(0, "3\n");
+    }
+}
+
+#[test]
 fn start_that_falls_into_the_previous_utc_period_asks_for_a_zone() {
     for (zone, period, first, second) in [
         (LONDON, "month", "03-01 00:00:05", "04-01 00:00:01"),

@@ -58,6 +58,15 @@ fn shorter_ttl_keeps_the_result_of_an_at_most_once_run() {
 }
 
 #[test]
+fn at_most_once_without_a_key_requires_a_ttl() {
+    let site = Site::new();
+    site.run("--at-most-once", "echo $run").assert_exit(125, "").assert_stderr("add --once-a");
+    for (ttl, out) in [("0", "1\n"), ("1h", "2\n"), ("1h", "2\n")] {
+        site.run(&format!("--at-most-once --ttl {ttl}"), "echo $run").assert_exit(0, out);
+    }
+}
+
+#[test]
 fn shorter_ttl_keeps_the_result_that_the_command_waited_for() {
     let site = Site::shared();
     let leader = site.leader("a", "--key k", GATED);

@@ -120,6 +120,9 @@ pub struct Options {
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub time_limit: Option<Duration>,
     /// Do not repeat a lost or interrupted run before --anew or the next period
+    ///
+    /// A finished run is repeated once its result has expired. Without --key, this flag requires
+    /// --once-a or --ttl.
     #[arg(long)]
     pub at_most_once: bool,
     /// Run the job without the store if the store is unavailable
@@ -167,6 +170,12 @@ impl Options {
         require(self.time_limit != Some(Duration::ZERO), why)?;
         let why = "--zone requires --once-a, whose periods it aligns";
         require(self.once_a.is_some() || self.zone.is_none(), why)?;
+        let has_ttl = self.key.is_some() || self.ttl.is_some() || self.once_a.is_some();
+        require(
+            has_ttl || !self.at_most_once,
+            "--at-most-once without --key caches no result, so the next command would repeat the \
+             job; add --once-a PERIOD or --ttl TIME, or --ttl 0 to block only after a lost run",
+        )?;
         self.invoked_at = now();
         let zone = self.zone.clone().unwrap_or_else(TimeZone::utc);
         let period = self.once_a.map(|period| period.around(self.invoked_at, &zone)).transpose();

@@ -20,10 +20,18 @@ const SAME_START_SECONDS: i64 = 45;
 pub fn check_replay(options: &Options, run: &Run) -> Result<(), Exit> {
     let is_later_start = options.invoked_at - run.invoked_at > SAME_START_SECONDS;
     if options.has_default_ttl() && is_later_start {
+        // A shorter TTL does not replace the result of a run with `--at-most-once`.
+        let remedy = if run.at_most_once {
+            "or --ttl TIME to replay a result for that long. That run had --at-most-once, so a \
+             shorter TTL needs --anew at its first start: --ttl 0 --anew runs the job now, and \
+             --ttl 0 at every later start"
+        } else {
+            "--ttl TIME to replay a result for that long, or --ttl 0 for every start. --anew runs \
+             it now"
+        };
         return Err(Exit::own(format_args!(
             "nothing was run, because the run on {run} is still cached; say how often the job runs: \
-             --once-a day or another period, --ttl TIME to replay a result for that long, or \
-             --ttl 0 for every start. --anew runs it now"
+             --once-a day or another period, {remedy}"
         )));
     }
     if is_next_local_start(options, run) == Some(true) {
