@@ -173,7 +173,7 @@ fn release_of_a_lost_claim_overtakes_other_calls() {
     });
 }
 
-/// A request with a UUID claims a second record after its key has been granted.
+/// A verified user's request with a UUID reads a second record after its key has been granted.
 #[cfg(feature = "http")]
 mod granted_request {
     use onceflight::http::{Idempotency, Keyed};
@@ -187,17 +187,22 @@ mod granted_request {
     ) -> bool {
         let distant = Distant::new();
         let flaky = Flaky::wrap(distant.store.clone());
-        let server = Idempotency::builder().over(options().over(flaky.clone()).unwrap());
+        let rules = Idempotency::builder().verified_principal(|_| b"ada".to_vec());
+        let server = rules.over(options().over(flaky.clone()).unwrap());
+        let order = |number: usize| {
+            let request = http::Request::post("/pay")
+                .header("idempotency-key", format!("00000000-0000-4000-8000-{number:012}"));
+            server.identify(&request.body("").unwrap()).unwrap().unwrap()
+        };
+        // A server's first request also inspects the store.
+        drop(server.begin(&order(attempts)).unwrap());
         let mut has_waited_once = false;
         with_readers(&*distant.store, |reads| {
             has_waited_once = (0..attempts).any(|attempt| {
-                let request = http::Request::post("/pay")
-                    .header("idempotency-key", format!("00000000-0000-4000-8000-{attempt:012}"))
-                    .header("authorization", "Bearer customer");
-                let order = server.identify(&request.body("").unwrap()).unwrap().unwrap();
-                let (claims, before) = (flaky.ended(Operation::Claim), reads());
-                let reads_at_grant = begin(&server, &order, reads);
-                assert_eq!(flaky.ended(Operation::Claim), claims + 2);
+                let own_reads = flaky.ended(Operation::Read);
+                let before = reads();
+                let reads_at_grant = begin(&server, &order(attempt), reads);
+                assert!(flaky.ended(Operation::Read) > own_reads, "the grant needs a read");
                 reads_at_grant - before < READERS * 3 / 2
             });
         });
