@@ -1,4 +1,4 @@
-"""Tests which cookies a replay of `@once(key=)` sets, in Django, Flask and FastAPI.
+"""Tests what a replay of `@once(key=)` gives a guest, in Django, Flask and FastAPI.
 
 Each shop has a sign-up that creates a login cookie, changes the cart's cookie, and deletes a coupon's. A GET returns
 the framework's session cookie, or in Django its CSRF cookie. The header `User` names a verified user.
@@ -24,9 +24,14 @@ from test_credentials import django_database, wsgi_client  # noqa: F401 # pytest
 
 import onceflight.fastapi
 import onceflight.flask
+from onceflight._http.rules import no_field
+from onceflight._once.bodies import MAX_COMPARED_LEN
+from onceflight._once.options import Options
+from onceflight._once.readers import Reader, Session
 
 ROUTE_KEY = "account {account}"
 CONSENT = "consent=necessary-statistics"
+TOKEN = "an access token"
 ALL_COOKIES = {"login", "cart", "coupon"}
 
 
@@ -51,7 +56,7 @@ def flask_shop(folder, key=ROUTE_KEY):
     @onceflight.flask.once(key=key)
     def sign_up(account):
         flask.session["account"] = account
-        return welcome(flask.Response())
+        return welcome(flask.Response(TOKEN))
 
     return wsgi_client(app)
 
@@ -72,7 +77,7 @@ def fastapi_shop(folder, key=ROUTE_KEY):
     @onceflight.fastapi.once(key=key)
     def sign_up(account: str, request: fastapi.Request, user: Annotated[Optional[str], fastapi.Depends(authenticate)]):
         request.session["account"] = account
-        return welcome(fastapi.Response())
+        return welcome(fastapi.Response(TOKEN))
 
     return TestClient(app)
 
@@ -97,7 +102,7 @@ def django_shop(folder, key=ROUTE_KEY):
     @once(key=key)
     def sign_up(request, account):
         request.session["account"] = account
-        return welcome(HttpResponse())
+        return welcome(HttpResponse(TOKEN))
 
     urls = ModuleType("urls")
     urls.urlpatterns = [
@@ -128,12 +133,12 @@ def cookie_of_new_guest(client, page):
     return client.get(page).headers["Set-Cookie"].partition(";")[0].strip()
 
 
-def replayed_cookies(client, cookies, headers=(), second_password="black coffee"):
+def replayed_cookies(client, cookies, headers=()):
     """Signs up twice for one account, and returns the names of the cookies that the replay sets or deletes."""
     url = f"/{uuid.uuid4().hex}"
     headers = {"Cookie": cookies, **dict(headers)}
     assert cookie_names(client.post(url, data={"password": "green tea"}, headers=headers)) >= ALL_COOKIES
-    replay = client.post(url, data={"password": second_password}, headers=headers)
+    replay = client.post(url, data={"password": "green tea"}, headers=headers)
     assert "Idempotent-Replayed" in replay.headers
     return cookie_names(replay)
 
@@ -177,6 +182,66 @@ def test_a_verified_user_receives_new_cookies(tmp_path, shop):
 
 
 @SHOPS
-def test_a_replay_of_a_client_key_creates_cookies(tmp_path, shop):
+def test_a_placeholder_is_not_replaced_with_a_session(tmp_path, shop):
+    with shop(tmp_path) as client:
+        assert replayed_cookies(client, "login=none") == {"coupon"}
+
+
+@SHOPS
+def test_a_replay_of_a_client_key_creates_cookies_unless_a_stranger_could_send_it(tmp_path, shop):
     with shop(tmp_path, key=None) as client:
-        assert replayed_cookies(client, CONSENT, {"Idempotency-Key": "7"}, second_password="green tea") >= ALL_COOKIES
+        short_key = {"Idempotency-Key": "7" * 19}
+        assert replayed_cookies(client, f"{CONSENT}; cart=tea", short_key) == {"cart", "coupon"}
+        assert replayed_cookies(client, f"sid={uuid.uuid4().hex}", short_key) >= ALL_COOKIES
+        assert replayed_cookies(client, CONSENT, {"Idempotency-Key": "7" * 20}) >= ALL_COOKIES
+
+
+BODIES = {
+    "form": lambda password: {"data": {"password": password}},
+    "json": lambda password: {"json": {"password": password}},
+    "query": lambda password: {"params": {"password": password}},
+}
+
+
+def sign_up_twice(client, first, second, first_cookies="cart=tea", second_cookies=None):
+    """Returns the second response."""
+    url = f"/{uuid.uuid4().hex}"
+    assert client.post(url, headers={"Cookie": first_cookies}, **first).text == TOKEN
+    return client.post(url, headers={"Cookie": second_cookies or first_cookies}, **second)
+
+
+@SHOPS
+@pytest.mark.parametrize("body", BODIES.values(), ids=BODIES)
+def test_only_the_same_payload_receives_a_guests_response(tmp_path, shop, body):
+    with shop(tmp_path) as client:
+        assert sign_up_twice(client, body("tea"), body("tea")).text == TOKEN
+        other = sign_up_twice(client, body("tea"), body("pie"))
+    assert (other.status_code, other.headers["Onceflight-Problem"]) == (200, "carried-out")
+    assert TOKEN not in other.text
+    assert cookie_names(other) == {"cart", "coupon"}
+
+
+@SHOPS
+def test_a_body_that_was_not_compared_receives_no_response(tmp_path, shop):
+    """The bodies have the same length, which is all that is known of them."""
+    first, second = ({"json": [password, "x" * MAX_COMPARED_LEN]} for password in ("tea", "pie"))
+    with shop(tmp_path) as client:
+        assert sign_up_twice(client, first, second).headers["Onceflight-Problem"] == "carried-out"
+
+
+@SHOPS
+def test_only_the_same_person_receives_the_response_with_another_payload(tmp_path, shop):
+    first, second = map(BODIES["json"], ("tea", "pie"))
+    with shop(tmp_path) as client:
+        ada = cookie_of_new_guest(client, "/")
+        bob = cookie_of_new_guest(client, "/")
+        assert sign_up_twice(client, first, second, ada).text == TOKEN
+        assert sign_up_twice(client, first, second, ada, bob).headers["Onceflight-Problem"] == "carried-out"
+
+
+def test_the_digest_of_a_payload_depends_on_the_applications_secret():
+    def digest(secret):
+        reader = Reader(Options(), no_field, Session(secret=secret), has_random_key=False, has_principal=False)
+        return reader.digest_of_payload(b"a password")
+
+    assert digest("first") == digest(b"first") != digest("second")

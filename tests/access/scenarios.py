@@ -49,6 +49,8 @@ CUSTOMERS = {
     "Bob has the same language cookie": same({"Cookie": "lang=de"}),
     "Bob has the same cookie of a load balancer": same({"Cookie": f"ARRAffinity={COMMON}"}),
     "Bob has the same consent cookie": same(CONSENT),
+    "Bob has the same placeholder in the new cookie": same({"Cookie": "customer=none"}),
+    "Bob has the same Basic password and language cookie": same({"Cookie": "lang=de", **PASSWORD}),
     "Bob has the same consent cookie, and another payload": same(CONSENT, "coffee"),
     "Bob has the same placeholder in the new cookie, and another payload": same({"Cookie": "customer=none"}, "coffee"),
 }

@@ -34,6 +34,7 @@ class Options:
         if secret is not None:
             checks.secret("secret", secret)
         self.secret = secret
+        self.unique_keys = unique_keys
         self.has_custom_rejections = callable(page) or document is not None
         """Whether a function of the application makes the body of a rejection."""
         self.rules = Rules(

@@ -16,7 +16,7 @@ use crate::ffi::key::bytes;
 use crate::ffi::response::{borrow, onceflight_response};
 use crate::http::Problem;
 use crate::http::reply::Reply;
-use crate::http::request::{Recipient, cookies};
+use crate::http::request::{Recipient, cookies, key};
 use crate::http::rules::Rules;
 
 /// A reason for a rejection: the request body was truncated.
@@ -39,7 +39,8 @@ pub const ONCEFLIGHT_HTTP_NOT_ACCEPTED: i32 = 1000;
 ///
 /// Set-Cookie is replayed only if the client has the same cookies as the client that sent the
 /// original request. A request without a principal is rejected with 409 if its cookies or
-/// credential headers differ from those of the original.
+/// credential headers differ from those of the original. A request whose key has fewer than 20
+/// characters receives a new cookie only if it has a session or a token of its own.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_replay_for(
     http: *const onceflight_http,
@@ -81,10 +82,13 @@ pub unsafe extern "C" fn onceflight_http_replay_stored(
 fn replay<'k>(rules: &Rules, request: &HttpRequest<'_>, kept: (i32, &'k [u8])) -> Reply<'k> {
     let received = &request.received;
     let client = cookies::client(&rules.secret, &received.cookies);
+    let key = key::read(request.key.unwrap_or_default(), rules.strict).unwrap_or_default();
+    let guessable = rules.guessable(&key, received);
     let credentials = rules.credentials(received);
     rules.replay(
         &received.recipient,
         client,
+        guessable.as_ref(),
         credentials.as_ref(),
         &parse_method(received.method),
         kept,

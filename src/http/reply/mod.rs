@@ -5,6 +5,7 @@
 //! origin. A *rejection* reports a [`Problem`] as a document, a gRPC status, or an HTML page
 //! (`page.rs`).
 
+mod guessable;
 mod page;
 
 use std::borrow::Cow;
@@ -12,6 +13,8 @@ use std::borrow::Cow;
 use http::{Method, Response, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::Value;
+
+pub(crate) use self::guessable::GuessableRequest;
 
 use super::credentials::Credentials;
 use super::headers::{HeaderField, KEEP, REPLAYED, find, is_cors_header, is_field, to_map};
@@ -45,6 +48,7 @@ impl Rules {
         &self,
         to: &Recipient,
         client: Option<Fingerprint>,
+        guessable: Option<&GuessableRequest>,
         credentials: Option<&Credentials>,
         method: &Method,
         (status, data): (i32, &'k [u8]),
@@ -72,14 +76,15 @@ impl Rules {
         let granted = find(&stored.fields, "access-control-allow-origin");
         let is_granted =
             to.origin.as_deref().is_none_or(|it| granted == Some(it) || granted == Some(b"*"));
-        let is_omitted = |name: &[u8]| {
+        let is_omitted = |name: &[u8], value: &[u8]| {
             let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
             is(REPLAYED)
                 || is(CLIENT_HEADER)
                 || is("set-cookie") && !is_first_client
+                || is("set-cookie") && guessable.is_some_and(|sent| sent.may_gain_session(value))
                 || is_cors_header(name) && !is_granted
         };
-        let headers = stored.fields.iter().filter(|(name, _)| !is_omitted(name));
+        let headers = stored.fields.iter().filter(|(name, value)| !is_omitted(name, value));
         let mut reply = Reply {
             status: self.successes(method, stored.status).map_or(stored.status, |(_, again)| again),
             headers: headers.map(|&(name, value)| (name, value.into())).collect(),

@@ -38,7 +38,8 @@ impl Idempotency {
     }
 
     /// Returns the stored response for a retry, with `Idempotent-Replayed: true`. It has
-    /// `Set-Cookie` only if the retry has the cookies of the first request.
+    /// `Set-Cookie` only if the retry has the cookies of the first request. A retry with a short
+    /// key also needs a session or a token of its own to receive a new cookie.
     ///
     /// A retry without a principal gets [`CarriedOut`](Problem::CarriedOut) instead if its cookies
     /// or credential headers differ from those of the first request.
@@ -52,6 +53,7 @@ impl Idempotency {
         let reply = self.rules.replay(
             recipient,
             *client,
+            keyed.guessable.as_ref(),
             credentials.as_ref(),
             method,
             (stored.status(), stored.data()),
@@ -69,7 +71,9 @@ impl Idempotency {
     #[doc(hidden)]
     pub fn inspect(&self, stored: &StoredResponse) -> Response<Vec<u8>> {
         let record = (stored.status(), stored.data());
-        self.rules.replay(&Recipient::default(), None, None, &Method::POST, record).into_response()
+        self.rules
+            .replay(&Recipient::default(), None, None, None, &Method::POST, record)
+            .into_response()
     }
 
     /// Like [`refusal_to`](Self::refusal_to), but without the request. The result is always a
