@@ -15,6 +15,8 @@ from unittest import mock
 import manual
 from mock_api import NO_REPLY, PATIENCE, MockApi, Reply
 
+from onceflight.client import wish
+
 CALLERS = 8
 ATTEMPTS = 3  # Each SDK retries twice.
 SHORT_TIMEOUT = 2
@@ -107,6 +109,13 @@ class LanguageModel(Sdk):
         self.plain = type(self.ours)(base_url=self.api.url, api_key=API_KEY)
         self.coalesce = self.ours._client.coalesce
         self.addCleanup(lambda: [self.finish(client.close()) for client in (self.plain, self.ours)])
+
+    def assert_coalesced(self, call, reply):
+        def read(client):
+            with wish(reads=True, wait=600):
+                return call(client)
+
+        super().assert_coalesced(read, reply)
 
     def finish(self, result):
         return result

@@ -12,7 +12,7 @@ from contextvars import Context
 from unittest import mock
 
 import anyio
-from client_cases import PATIENCE
+from client_cases import PATIENCE, merging
 from client_streams import EVENTS, LONG, StreamCase, until
 from httpx_library import httpx, once_httpx
 
@@ -59,6 +59,17 @@ class Abandoned(StreamCase, unittest.TestCase):
             self.answer(b"1", b"2", b"3", b"4")
             answers = [self.ask(open_stream, json=prompt) for prompt in ("tea", "tea", "coffee", "tea")]
             self.assertEqual(answers, [b"1", b"2", b"3", b"4"])
+
+    def test_retry_does_not_join_the_stream_that_its_caller_has_left(self):
+        for open_stream in self.openers():
+            self.answer(b"error", b"ready")
+            response, body = open_stream("POST")
+            self.assertEqual([next(body), Context().run(self.ask, open_stream)], [b"error", b"error"])
+            response.close()
+            del response, body
+            gc.collect()
+            self.assertEqual(Context().run(self.ask, open_stream), b"error")
+            self.assertEqual(self.ask(open_stream), b"ready")
 
     def test_caller_rejoins_a_public_feed(self):
         for open_stream in self.openers():
@@ -127,7 +138,7 @@ class Abandoned(StreamCase, unittest.TestCase):
                 closers.put(threading.current_thread())
 
         api = httpx.MockTransport(lambda _: httpx.Response(200, headers={"content-type": EVENTS}, stream=Events()))
-        client = once_httpx.Client(transport=api)
+        client = once_httpx.Client(coalesce=merging(), transport=api)
         for is_read in False, True:
             cycle = [client.send(client.build_request("POST", self.server.url), stream=True).iter_raw()]
             cycle.append(cycle)
@@ -151,7 +162,7 @@ class Abandoned(StreamCase, unittest.TestCase):
             may_end.wait(PATIENCE)
 
         api = mock.Mock(side_effect=lambda _: httpx.Response(200, headers={"content-type": EVENTS}, content=events()))
-        client = once_httpx.Client(transport=httpx.MockTransport(api), timeout=PATIENCE)
+        client = once_httpx.Client(coalesce=merging(), transport=httpx.MockTransport(api), timeout=PATIENCE)
         threading.Thread(target=client.post, args=[self.server.url]).start()
         self.assertTrue(is_waiting.wait(PATIENCE))
         with after_idle_timeout(), client.stream("POST", self.server.url):
@@ -206,7 +217,9 @@ class Abandoned(StreamCase, unittest.TestCase):
 
     def test_leaving_the_loop_releases_the_connection(self):
         self.answer(b"1\n", b"2\n")
-        with once_httpx.Client(limits=httpx.Limits(max_connections=1), timeout=PATIENCE, trust_env=False) as client:
+        with once_httpx.Client(
+            coalesce=merging(), limits=httpx.Limits(max_connections=1), timeout=PATIENCE, trust_env=False
+        ) as client:
             for prompt in "12":
                 response = client.send(client.build_request("POST", self.server.url, json=prompt), stream=True)
                 self.assertEqual(next(response.iter_lines()), prompt)
@@ -221,7 +234,9 @@ class Abandoned(StreamCase, unittest.TestCase):
         async def main():
             answers = []
             limits = httpx.Limits(max_connections=1)
-            async with once_httpx.AsyncClient(limits=limits, timeout=PATIENCE, trust_env=False) as client:
+            async with once_httpx.AsyncClient(
+                coalesce=merging(), limits=limits, timeout=PATIENCE, trust_env=False
+            ) as client:
                 await ask(client, answers)
                 for _ in range(3):
                     async with anyio.create_task_group() as tasks:
@@ -241,7 +256,7 @@ class Abandoned(StreamCase, unittest.TestCase):
         async def main():
             bodies = []
             answers = []
-            async with once_httpx.AsyncClient(timeout=PATIENCE, trust_env=False) as client:
+            async with once_httpx.AsyncClient(coalesce=merging(), timeout=PATIENCE, trust_env=False) as client:
                 for clock in nullcontext(), nullcontext(), after_idle_timeout():
                     with clock:
                         async with anyio.create_task_group() as tasks:

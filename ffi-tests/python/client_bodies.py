@@ -13,7 +13,7 @@ from unittest import mock
 
 import anyio
 import requests
-from client_cases import PATIENCE, Server
+from client_cases import PATIENCE, Server, merging
 from http_clients import LONG
 from httpx_library import httpx, once_httpx
 
@@ -39,11 +39,11 @@ class Streams(unittest.TestCase):
 
     def streams(self, method):
         """Sends a request with each client, and yields the client and an iterator over the response body."""
-        for client in (httpx.Client(transport=once_httpx.Transport()), once_httpx.Client()):
+        for client in (httpx.Client(transport=once_httpx.Transport(merging())), once_httpx.Client(coalesce=merging())):
             self.addCleanup(client.close)
             with client.stream(method, self.server.url, timeout=PATIENCE) as response:
                 yield client, response.iter_raw()
-        session = onceflight.requests.Session()
+        session = onceflight.requests.Session(merging())
         self.addCleanup(session.close)
         response = session.request(method, self.server.url, stream=True, timeout=PATIENCE)
         yield session, response.iter_content(None)
@@ -76,7 +76,7 @@ class Streams(unittest.TestCase):
 
     def test_follower_gets_the_complete_body_after_the_leader_leaves(self):
         for transport in (None, Wrapper()):
-            client = once_httpx.Client(timeout=PATIENCE, transport=transport)
+            client = once_httpx.Client(coalesce=merging(), timeout=PATIENCE, transport=transport)
             self.addCleanup(client.close)
             self.server.respond(201, self.chunks)
             with client.stream("POST", self.server.url) as response:
@@ -92,7 +92,10 @@ class Streams(unittest.TestCase):
 
     def test_responses_may_be_collected_before_they_are_read(self):
         """Followers must not hang while the leader leaves its response unread."""
-        client, session = once_httpx.Client(timeout=PATIENCE), onceflight.requests.Session()
+        client, session = (
+            once_httpx.Client(coalesce=merging(), timeout=PATIENCE),
+            onceflight.requests.Session(merging()),
+        )
         body = b"paid" * 100_000
         for each, send, read in (
             (
@@ -129,7 +132,7 @@ class Streams(unittest.TestCase):
     def test_tasks_may_collect_responses_before_they_are_read(self):
         async def send_twice():
             received = []
-            async with once_httpx.AsyncClient(timeout=PATIENCE) as client:
+            async with once_httpx.AsyncClient(coalesce=merging(), timeout=PATIENCE) as client:
 
                 async def send():
                     received.append(await client.send(client.build_request("POST", self.server.url), stream=True))
@@ -173,7 +176,7 @@ class Streams(unittest.TestCase):
                 self.assertEqual(lead(send), [body] * 2)
 
     def test_response_can_be_closed_as_read_ahead_starts(self):
-        client, start = once_httpx.Client(timeout=PATIENCE, transport=Wrapper()), ReadAhead.start
+        client, start = once_httpx.Client(coalesce=merging(), timeout=PATIENCE, transport=Wrapper()), ReadAhead.start
         self.addCleanup(client.close)
         self.server.respond(201, b"paid" * 100_000)
         request = client.build_request("POST", self.server.url)
@@ -195,7 +198,7 @@ class Streams(unittest.TestCase):
             if event.kind == "declined":
                 received.put(pool.submit(next, body).result(PATIENCE))
 
-        client = once_httpx.Client(coalesce=Coalesce(max_response=100_000, on_event=on_event), timeout=PATIENCE)
+        client = once_httpx.Client(coalesce=merging(max_response=100_000, on_event=on_event), timeout=PATIENCE)
         self.addCleanup(client.close)
         self.server.respond(201, self.chunks)
         body = client.send(client.build_request("POST", self.server.url), stream=True).iter_raw()
@@ -225,8 +228,8 @@ class Streams(unittest.TestCase):
     def test_large_response_is_not_copied_needlessly(self):
         """Joining the chunks needs twice the body's size, so one more copy would exceed the bound."""
         size = 8 << 20
-        client = once_httpx.Client(timeout=PATIENCE)
-        session = onceflight.requests.Session()
+        client = once_httpx.Client(coalesce=merging(), timeout=PATIENCE)
+        session = onceflight.requests.Session(merging())
         for each in (client, session):
             self.addCleanup(each.close)
             self.server.respond(200, b"x" * size)
@@ -237,7 +240,7 @@ class Streams(unittest.TestCase):
             self.assertLess(peak, 2.5 * size, each)
 
     def test_identical_request_inside_a_stream_is_sent(self):
-        client = once_httpx.Client(timeout=PATIENCE)
+        client = once_httpx.Client(coalesce=merging(), timeout=PATIENCE)
         self.addCleanup(client.close)
         self.server.respond(200, self.chunks)
         self.server.respond(200, b"another")

@@ -29,6 +29,11 @@ FRAMING = {"transfer_encoding": "chunked"} if urllib3.__version__.startswith("1.
 TRUNCATED = {"body": b"3\r\nTea\r\n", "connection": "close", **FRAMING}
 
 
+def merging(**options):
+    """Returns a ``Coalesce`` that merges equal writes, although a test has no visitor."""
+    return Coalesce(merge_writes=True, **options)
+
+
 class Server(ThreadingHTTPServer):
     """Records each request, and blocks it until the test has queued a response."""
 
@@ -168,7 +173,7 @@ class Case:
         self.addCleanup(self.server.shutdown)
 
     def client(self, coalesce=None, **options):
-        client = self.kind(coalesce or Coalesce(**options))
+        client = self.kind(coalesce or merging(**options))
         self.addCleanup(client.close)
         return client
 
@@ -218,7 +223,7 @@ class Duplicates(unittest.TestCase):
     def client(self, respond, **options):
         transport = httpx.MockTransport(respond)
         client = once_httpx.Client(
-            coalesce=Coalesce(**options), transport=transport, base_url="http://127.0.0.1", timeout=PATIENCE
+            coalesce=merging(**options), transport=transport, base_url="http://127.0.0.1", timeout=PATIENCE
         )
         self.addCleanup(client.close)
         return client

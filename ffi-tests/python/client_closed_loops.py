@@ -3,10 +3,9 @@
 import asyncio
 
 import pytest
+from client_cases import merging
 from httpx_library import httpx, once_httpx
 from loop_jobs import job_fixture, run  # noqa: F401
-
-from onceflight.client import Coalesce
 
 from support import Thread, until_waiting
 
@@ -17,7 +16,7 @@ class Service:
     """All requests use one client, because requests to different mocks are not coalesced."""
 
     def __init__(self, **options):
-        coalesce = Coalesce(**options)
+        coalesce = merging(**options)
         self.table = coalesce.table
         self._mock = httpx.MockTransport(respond)
         self._client = httpx.AsyncClient(transport=once_httpx.AsyncTransport(coalesce, self._mock), timeout=None)

@@ -1,4 +1,4 @@
-"""Tests that a private response doesn't reach another user if an inner transport or adapter adds the credential."""
+"""Tests that a private response doesn't reach another user, nor one for which an inner transport adds a credential."""
 
 import asyncio
 import contextvars
@@ -122,23 +122,42 @@ class AddedCredential:
         time.sleep(0.02)  # A longer delay changes nothing.
         self.assertEqual(self.get("bob"), "Bob")
 
-    def test_unmarked_response_is_shared(self):
+    def test_unmarked_response_is_restricted_if_a_credential_was_added(self):
         self.start(ttl=LONG)
-        self.respond("rates")
-        self.assertEqual([self.get("ada"), self.get("bob")], ["rates"] * 2)
+        self.respond("Ada", "Bob")
+        self.assertEqual([self.get(user) for user in ("ada", "bob", "ada")], ["Ada", "Bob", "Ada"])
 
-    def test_response_is_shared_if_no_credential_was_added(self):
+    def test_unmarked_response_is_shared_if_no_credential_was_added(self):
         self.start(ttl=LONG)
-        self.respond("rates", cache_control="private")
+        self.respond("rates", vary="Authorization")
         self.assertEqual([self.get(user, has_token=False) for user in ("ada", "bob")], ["rates"] * 2)
+
+    def test_private_response_is_restricted_if_no_credential_was_added(self):
+        self.start(ttl=LONG)
+        self.respond("Ada", "Bob", "a script", cache_control="private")
+        self.assertEqual([self.get(user, has_token=False) for user in ("ada", "bob", "ada")], ["Ada", "Bob", "Ada"])
+        self.assertEqual([self.get(None), self.get(None)], ["a script"] * 2)
+
+    def check_unknown_users_get_their_own_code(self, cache_control):
+        calls = self.get_concurrently(None, None)
+        self.respond("1", "2", cache_control=cache_control)
+        self.assertEqual([call.result() for call in calls], ["1", "2"])
+
+    def test_unknown_users_share_no_private_response_without_a_ttl(self):
+        self.start()
+        self.check_unknown_users_get_their_own_code("private")
+
+    def test_unknown_users_share_no_one_time_code_with_a_ttl(self):
+        self.start(ttl=LONG)
+        self.check_unknown_users_get_their_own_code("no-store")
 
     def test_explicit_key_is_shared(self):
         self.start(ttl=LONG)
         self.respond("report", cache_control="private")
         self.assertEqual([self.get(user, key="report") for user in ("ada", "bob")], ["report"] * 2)
 
-    def test_concurrent_writes_are_still_merged(self):
-        self.start()
+    def test_concurrent_writes_are_merged_on_request(self):
+        self.start(merge_writes=True)
         calls = self.get_concurrently("ada", "ada", is_known=False, method="POST")
         self.respond("paid", cache_control="no-store")
         self.assertEqual([call.result() for call in calls], ["paid"] * 2)

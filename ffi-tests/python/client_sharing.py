@@ -12,7 +12,7 @@ from itertools import count, product
 from unittest import mock
 
 import trio
-from client_cases import PATIENCE, Case, Requests, Server
+from client_cases import PATIENCE, Case, Requests, Server, merging
 from http_clients import ALL, KEYED, LONG, OurAsyncHttpx, OurHttpx, OurRequests, vectors
 from httpx_library import once_httpx
 
@@ -301,7 +301,10 @@ class Trio(unittest.TestCase):
             received.append((await client.post(server.url.replace("127.0.0.1", "localhost"))).content)
 
         async def main():
-            async with once_httpx.AsyncClient(timeout=PATIENCE) as client, trio.open_nursery() as nursery:
+            async with (
+                once_httpx.AsyncClient(coalesce=merging(), timeout=PATIENCE) as client,
+                trio.open_nursery() as nursery,
+            ):
                 for _ in range(50):
                     nursery.start_soon(post, client)
                 while client.coalesce.table.stats().waiting < 49:

@@ -13,13 +13,12 @@ from unittest import mock
 
 import anyio
 import requests
-from client_cases import PATIENCE, TRUNCATED, Case
+from client_cases import PATIENCE, TRUNCATED, Case, merging
 from http_clients import OurAsyncHttpx, OurHttpx, OurRequests
 from httpx_library import httpx, once_httpx
 
 import onceflight.requests
 from onceflight._client.shared import SharedRequest
-from onceflight.client import Coalesce
 
 EVENTS, LINES = "text/event-stream", "application/x-ndjson"
 HEAD = b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n"
@@ -44,8 +43,8 @@ class StreamCase(Case):
     def openers(self, **options):
         """Yields a function for each client that sends a request and returns the response and an iterator over its
         body."""
-        client = once_httpx.Client(coalesce=Coalesce(**options), trust_env=False)
-        session = onceflight.requests.Session(Coalesce(**options))
+        client = once_httpx.Client(coalesce=merging(**options), trust_env=False)
+        session = onceflight.requests.Session(merging(**options))
         session.trust_env = False
 
         def by_httpx(method, url=self.server.url, timeout=PATIENCE, **named):
@@ -221,7 +220,7 @@ class Unchunked(unittest.TestCase):
 class Tasks(Case, unittest.TestCase):
     def test_stream_continues_after_the_first_task_is_cancelled(self):
         async def main(chunks):
-            async with once_httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as client:
+            async with once_httpx.AsyncClient(coalesce=merging(), trust_env=False, timeout=PATIENCE) as client:
                 async with client.stream("POST", self.server.url) as one:
                     first = one.aiter_raw()
                     other = await client.send(client.build_request("POST", self.server.url), stream=True)

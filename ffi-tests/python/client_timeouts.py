@@ -13,12 +13,12 @@ from unittest import mock
 
 import anyio
 import requests
-from client_cases import PATIENCE
+from client_cases import PATIENCE, merging
 from httpx_library import httpx, once_httpx
 
 import onceflight.requests
 from onceflight._client.shared import SharedRequest
-from onceflight.client import Coalesce, known
+from onceflight.client import known
 
 HEAD = b"HTTP/1.1 201 Created\r\ncontent-type: text/plain\r\ntransfer-encoding: chunked\r\n\r\n"
 RESPONSE = HEAD + b"3\r\ngre\r\n2\r\nen\r\n0\r\n\r\n"
@@ -68,7 +68,7 @@ class Case(unittest.TestCase):
 class Threads(Case):
     def clients(self):
         """Yields each client with its `Coalesce` and a function that builds a read timeout."""
-        client, coalesce = once_httpx.Client(trust_env=False), Coalesce()
+        client, coalesce = once_httpx.Client(coalesce=merging(), trust_env=False), merging()
         session = onceflight.requests.Session(coalesce)
         session.trust_env = False
         with client, session:
@@ -117,7 +117,7 @@ class Threads(Case):
 
     def test_follower_sends_after_the_leaders_pool_timeout(self):
         limits = httpx.Limits(max_connections=1)
-        with once_httpx.Client(trust_env=False, limits=limits, timeout=PATIENCE) as client:
+        with once_httpx.Client(coalesce=merging(), trust_env=False, limits=limits, timeout=PATIENCE) as client:
             other = self.pool.submit(client.post, self.url + "/other")
             busy = self.accept(0)
             with self.error_waits_for_a_follower():
@@ -132,7 +132,7 @@ class Threads(Case):
             self.assertEqual(patient.result().content, b"green")
 
     def test_retries_may_be_set_as_a_number(self):
-        with onceflight.requests.Session() as session:
+        with onceflight.requests.Session(merging()) as session:
             session.trust_env = False
             session.get_adapter(self.url).max_retries = 3
             future = self.pool.submit(session.post, self.url, timeout=PATIENCE)
@@ -190,7 +190,7 @@ class Threads(Case):
 
     def test_user_trace_callback_is_called(self):
         events = []
-        with once_httpx.Client(trust_env=False, timeout=PATIENCE) as client:
+        with once_httpx.Client(coalesce=merging(), trust_env=False, timeout=PATIENCE) as client:
             extensions = {"trace": lambda event, _: events.append(event)}
             future = self.pool.submit(client.post, self.url, extensions=extensions)
             self.accept(len(RESPONSE))
@@ -203,7 +203,7 @@ class Tasks(Case):
         for backend, prefix_len in product(("asyncio", "trio"), PREFIX_LENGTHS):
 
             async def with_a_client():
-                async with once_httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as client:
+                async with once_httpx.AsyncClient(coalesce=merging(), trust_env=False, timeout=PATIENCE) as client:
                     with anyio.fail_after(PATIENCE):
                         async with anyio.create_task_group() as tasks:
                             await main(client, tasks, prefix_len)

@@ -6,7 +6,7 @@ import queue
 import unittest
 from itertools import count, product
 
-from client_cases import PATIENCE, AsyncHttpx, Case, Httpx
+from client_cases import PATIENCE, AsyncHttpx, Case, Httpx, merging
 from httpx_library import httpx, once_httpx
 
 PAGE = b"data: a page\n\n"
@@ -80,10 +80,10 @@ class Mocks(unittest.TestCase):
         api = httpx.MockTransport(lambda _: httpx.Response(200, headers=headers, text=str(next(numbers))))
 
         async def ask_twice():
-            async with once_httpx.AsyncClient(transport=api) as client:
+            async with once_httpx.AsyncClient(coalesce=merging(), transport=api) as client:
                 return [await client.post("http://127.0.0.1/") for _ in range(2)]
 
-        with once_httpx.Client(transport=api) as client:
+        with once_httpx.Client(coalesce=merging(), transport=api) as client:
             responses = [client.post("http://127.0.0.1/") for _ in range(2)]
         responses += asyncio.run(ask_twice())
         self.assertEqual([response.text for response in responses], ["1", "2", "3", "4"])

@@ -14,6 +14,7 @@ import openai
 import uvicorn
 
 import onceflight.httpx
+from onceflight.client import wish
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples" / "ai_gateway"))
 PATIENCE = 60
@@ -43,7 +44,10 @@ class Gateway(unittest.TestCase):
 
     def assert_stream_is_shared(self, client, allow_words):
         def ask(text):
-            return client.chat.completions.create(model="m", messages=[{"role": "user", "content": text}], stream=True)
+            with wish(reads=True, wait=600):
+                return client.chat.completions.create(
+                    model="m", messages=[{"role": "user", "content": text}], stream=True
+                )
 
         ada = Context().run(ask, "tea or coffee")  # Ada and Bob are different callers.
         first = next(ada)

@@ -58,7 +58,7 @@ def test_the_retries_of_a_task_end():
 @pytest.mark.parametrize("kind", [Httpx, Requests])
 def test_a_post_times_out(kind, request):
     server = Server()
-    client = kind(Coalesce())
+    client = kind(Coalesce(merge_writes=True))
     for finalizer in server.server_close, server.shutdown, client.close, server.respond:
         request.addfinalizer(finalizer)
     # The timeout must exceed the interval at which a read checks its deadline.

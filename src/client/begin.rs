@@ -115,12 +115,15 @@ impl Call {
                     if !self.client.has_warned.swap(true, Ordering::Relaxed) {
                         log::warn!(target: "onceflight", "{}", reader::WARNING);
                     }
-                    if has_private_key {
+                    let caller = self.reader.as_ref().and_then(|reader| reader.caller.as_deref());
+                    if has_private_key || caller.is_none() && self.options.ttl.is_zero() {
                         return Ok(OwnedBegin::Bypass);
                     }
-                    let caller = self.reader.as_ref().and_then(|reader| reader.caller.as_deref());
                     self.key = identity::private_key(&self.key, caller);
                     has_private_key = true;
+                }
+                Begin::Shared(old) if self.retries_stream(&old) => {
+                    self.client.invalidate(&self.key, &old)?;
                 }
                 Begin::Shared(entry) if entry.generation >= self.generation || !self.reads => {
                     return Ok(OwnedBegin::Shared(entry));

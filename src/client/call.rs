@@ -14,6 +14,7 @@ use super::parts::ResponseHead;
 use super::reader::Reader;
 use super::settings::CallSettings;
 use super::stream::{SharedStream, StreamOptions};
+use super::unmerged::UnmergedWrites;
 use crate::error::Error;
 use crate::fingerprint::Fingerprint;
 use crate::table::{Begin, DedupTable};
@@ -33,6 +34,7 @@ pub(super) struct Client {
     pub begin_lock: parking_lot::RwLock<()>,
     /// Whether a withheld private response has been logged.
     pub has_warned: AtomicBool,
+    pub unmerged: UnmergedWrites,
 }
 
 impl Client {
@@ -41,8 +43,14 @@ impl Client {
         let table =
             DedupTable::builder().log_wait_after(config.long_wait()).limit_advice(LIMIT_ADVICE);
         let table = Arc::new(table.weigher(weight).build());
-        let (generations, begin_lock) = Default::default();
-        Self { config, table, generations, begin_lock, has_warned: AtomicBool::new(false) }
+        Self {
+            config,
+            table,
+            generations: Generations::default(),
+            begin_lock: parking_lot::RwLock::default(),
+            has_warned: AtomicBool::new(false),
+            unmerged: UnmergedWrites::default(),
+        }
     }
 
     /// Removes `old` from the table. If another caller has already replaced `old` or started a new
@@ -77,6 +85,9 @@ pub(super) struct Call {
     pub reads: bool,
     /// Whether the request has an `Idempotency-Key`.
     pub has_key: bool,
+    /// Whether the request joins even a stream that its thread has left. That applies to a public
+    /// feed, and to a request whose key declares that it is the same operation.
+    pub rejoins_stream: bool,
     pub start: Instant,
 }
 
@@ -93,9 +104,18 @@ impl Call {
     /// Returns whether this request may receive the outcome of an identical request.
     pub fn may_read(&self, entry: &TableEntry) -> bool {
         match (&self.reader, &entry.reader, entry.outcome.head()) {
-            (Some(reader), Some(leader), Some(response)) => reader.may_read(leader, response),
+            (Some(reader), Some(leader), Some(response)) => {
+                reader.may_read(leader, response, !self.options.ttl.is_zero())
+            }
             _ => true,
         }
+    }
+
+    /// Returns whether this request retries a stream that its caller has already read. Joining that
+    /// stream would only repeat its events, including an error.
+    pub fn retries_stream(&self, entry: &TableEntry) -> bool {
+        let SharedOutcome::Stream(stream) = &entry.outcome else { return false };
+        !self.rejoins_stream && stream.was_left_by_this_thread()
     }
 
     /// Returns how long `outcome` is cached for later requests.

@@ -149,13 +149,14 @@ impl Wish {
         Self { key: Some(key.as_ref().to_vec()), ..self }
     }
 
-    /// Identifies the user on whose behalf the request is sent, so that identical POSTs for two
-    /// users are two operations. A second click by the same user within 500 ms gets the first
-    /// response. The response to a read isn't shared with other users if it is marked `private` or
-    /// `no-store`.
+    /// Identifies the user on whose behalf the request is sent, so that this user's identical
+    /// concurrent writes are sent once. A second click within 500 ms gets the first response too.
+    /// The response to a read isn't shared with other users if it is marked `private` or
+    /// `no-store`. An empty value identifies nobody.
     #[must_use]
     pub fn caller(self, caller: impl AsRef<[u8]>) -> Self {
-        Self { caller: Some(caller.as_ref().to_vec()), ..self }
+        let caller = caller.as_ref();
+        Self { caller: (!caller.is_empty()).then(|| caller.to_vec()), ..self }
     }
 
     /// Marks a POST, such as a search, as having no side effects. GraphQL queries are detected
@@ -188,6 +189,7 @@ pub struct Builder {
     pub(super) defaults: Options,
     has_ttl: bool,
     mutation_ttl: Option<Duration>,
+    merge_writes: bool,
     pub(super) stale_for: Duration,
     pub(super) renew_before: Duration,
     log_wait_after: Option<Duration>,
@@ -205,6 +207,15 @@ impl Builder {
     /// Sets how long responses are cached, for all methods.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         (self.defaults.ttl, self.has_ttl) = (ttl, true);
+        self
+    }
+
+    /// Sets whether identical concurrent writes are merged even if they have neither a key nor a
+    /// [caller](Wish::caller). Enable this only if all writes are for one person, because two
+    /// customers' equal payments would otherwise become one. A [`ttl`](Self::ttl) or a
+    /// [`mutation_ttl`](Self::mutation_ttl) above 0 has the same effect.
+    pub fn merge_writes(mut self, merge: bool) -> Self {
+        self.merge_writes = merge;
         self
     }
 
@@ -297,6 +308,12 @@ impl Builder {
             wait: overrides.wait.unwrap_or(base.wait),
             ..base.clone()
         })
+    }
+
+    /// Returns whether a write without a key joins an identical one.
+    pub(super) fn merges_write(&self, overrides: &Wish, options: &Options) -> bool {
+        let has_ttl = !options.ttl.is_zero() || self.mutation_ttl.is_some_and(|ttl| !ttl.is_zero());
+        overrides.caller.is_some() || self.merge_writes || has_ttl
     }
 
     /// Returns the minimum TTL for the response to a write, or zero for a read.

@@ -1,8 +1,8 @@
 //! Keeps a private response from other callers.
 //!
-//! An inner middleware may add a credential to a request, which the request's key then doesn't
-//! cover. ureq doesn't reveal the request as it was sent. A read whose response is marked `private`
-//! or `no-store` is therefore always restricted to its caller.
+//! A read whose response is marked `private` or `no-store` is restricted to its caller. Such a
+//! response may hold a one-time code, or depend on a credential that an inner middleware has added,
+//! which the request's key doesn't cover. ureq doesn't reveal the request as it was sent.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use super::policy::CREDENTIAL_HEADERS;
 use crate::header_fields::{CacheControl, list};
 
 pub(super) const WARNING: &str = "a response marked private or no-store was not shared with an \
-    identical request, because an inner middleware may have added a credential for another user; \
-    register any middleware that adds credentials before Coalesce";
+    identical request, which may be another user's; set Wish::caller to share it among one user's \
+    requests, or Wish::key if all users may see it";
 
 /// The user on whose behalf a read is sent.
 #[derive(Clone)]
@@ -35,15 +35,18 @@ impl Reader {
     }
 
     /// Returns whether this reader may receive a response that was requested for `leader`.
-    pub fn may_read(&self, leader: &Self, response: &Parts) -> bool {
+    pub fn may_read(&self, leader: &Self, response: &Parts, has_ttl: bool) -> bool {
         let cache_control = CacheControl::of(&response.headers);
         if !cache_control.private && !cache_control.no_store {
             return true;
         }
-        // Requests without a caller count as one user, unless the response depends on a credential
-        // that only an inner middleware can have added.
-        self.caller == leader.caller
-            && (self.caller.is_some() || !self.lacks_credential_named_in_vary(response))
+        if self.caller.is_some() || leader.caller.is_some() {
+            return self.caller == leader.caller;
+        }
+        // Requests without a caller may be for different people. With a TTL, the program has asked
+        // for a private cache. That can't hold a response which depends on a credential that only
+        // an inner middleware can have added.
+        has_ttl && !cache_control.no_store && !self.lacks_credential_named_in_vary(response)
     }
 
     fn lacks_credential_named_in_vary(&self, response: &Parts) -> bool {
@@ -65,7 +68,7 @@ mod tests {
         let (response, ()) = response.body(()).unwrap().into_parts();
         let ada = Reader::new(Some(b"ada"), &HeaderMap::new());
         let bob = Reader::new(Some(b"bob"), &HeaderMap::new());
-        assert!(ada.may_read(&ada, &response));
-        assert!(!bob.may_read(&ada, &response));
+        assert!(ada.may_read(&ada, &response, true));
+        assert!(!bob.may_read(&ada, &response, true));
     }
 }

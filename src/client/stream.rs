@@ -6,9 +6,10 @@
 //! connection, so a slow reader does not block the others. The connection closes when the last
 //! reference to the stream is dropped.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use ureq::http::Response;
@@ -54,6 +55,8 @@ struct State {
     /// The stream offset of each reader, by reader ID.
     offsets: BTreeMap<u64, usize>,
     last_id: u64,
+    /// The threads whose responses were read from, and then dropped.
+    left_by: HashSet<ThreadId>,
     is_too_long: bool,
     /// When the wait for the next chunk is logged. It is `None` until a reader waits for another
     /// one, and stays [`NEVER`] once the stream has been logged.
@@ -76,12 +79,17 @@ impl SharedStream {
         self.head.clone().respond(self.reader(self.options.drains))
     }
 
+    /// Returns whether a response of the current thread was read from, and then dropped.
+    pub fn was_left_by_this_thread(&self) -> bool {
+        self.state.lock().left_by.contains(&thread::current().id())
+    }
+
     fn reader(self: &Arc<Self>, drains: bool) -> StreamReader {
         let mut state = self.state.lock();
         state.last_id += 1;
         let id = state.last_id;
         state.offsets.insert(id, 0);
-        StreamReader { stream: Arc::clone(self), id, drains }
+        StreamReader { stream: Arc::clone(self), id, opened_by: thread::current().id(), drains }
     }
 
     /// Reads one chunk, or waits for the reader that is already doing so.
@@ -149,6 +157,7 @@ impl State {
 struct StreamReader {
     stream: Arc<SharedStream>,
     id: u64,
+    opened_by: ThreadId,
     /// Whether a background thread drains the stream if this is the last reader to be dropped.
     drains: bool,
 }
@@ -183,7 +192,9 @@ impl Read for StreamReader {
 impl Drop for StreamReader {
     fn drop(&mut self) {
         let mut state = self.stream.state.lock();
-        state.offsets.remove(&self.id);
+        if state.offsets.remove(&self.id).is_some_and(|offset| offset > 0) {
+            state.left_by.insert(self.opened_by);
+        }
         if !state.offsets.is_empty() || state.end.is_some() || state.is_too_long {
             return;
         }

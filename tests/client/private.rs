@@ -1,5 +1,6 @@
 //! Tests that a private response doesn't reach another user if an inner middleware adds the token.
 
+use test_support::polling::wait_until;
 use ureq::SendBody;
 use ureq::http::Request;
 use ureq::middleware::MiddlewareNext;
@@ -113,4 +114,21 @@ fn visible_credential_allows_sharing_without_a_caller() {
     enqueue(&server, &format!("{PRIVATE}vary: authorization\r\n"), &["Ada"]);
     let get = || text(agent.get(server.url("/me")).header("authorization", "ada").call()).1;
     assert_eq!([get(), get()], ["Ada"; 2]);
+}
+
+#[test]
+fn requests_without_a_caller_share_no_one_time_code() {
+    for (headers, ttl) in [(PRIVATE, Duration::ZERO), ("cache-control: no-store\r\n", LONG)] {
+        let server = Server::start();
+        let (agent, _, coalesce) = agent(|builder| builder.ttl(ttl));
+        let get = || text(agent.get(server.url("/code")).call()).1;
+        thread::scope(|scope| {
+            let leader = scope.spawn(get);
+            server.requests(1);
+            let follower = scope.spawn(get);
+            wait_until("a follower", || coalesce.stats().waiting == 1);
+            enqueue(&server, headers, &["1", "2"]);
+            assert_eq!([leader, follower].map(|call| call.join().unwrap()), ["1", "2"]);
+        });
+    }
 }

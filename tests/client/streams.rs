@@ -278,3 +278,24 @@ fn post_joins_open_stream_despite_later_writes() {
     write_chunk(&connection, "Tea");
     expect_chunk(&mut send("tea?"), "Tea");
 }
+
+#[test]
+fn retry_does_not_join_the_stream_that_its_caller_has_read() {
+    let server = Stream { kind: "text/event-stream", ..Stream::new() };
+    let (agent, _, coalesce) = agent(|builder| builder);
+    let ask = || agent.post(&server.url).send("tea?").unwrap().into_body().into_reader();
+    let (mut first, connection) = server.opened_by(&ask);
+    let _slow_reader = ask();
+    write_chunk(&connection, "error");
+    first.read_exact(&mut [0; 5]).unwrap();
+    drop(first);
+    thread::scope(|scope| scope.spawn(|| drop(ask())).join().unwrap());
+
+    // The server isn't awaited, because a retry that joins the old stream never reaches it.
+    let url = server.url.clone();
+    thread::spawn(move || write_chunk(&server.accept(), "ready"));
+    let mut retry = agent.post(&url).send("tea?").unwrap().into_body().into_reader();
+    let mut event = [0; 5];
+    retry.read_exact(&mut event).unwrap();
+    assert_eq!(&event, b"ready", "{:?}", coalesce.stats());
+}

@@ -237,7 +237,7 @@ fn headers_added_by_ureq_are_compared() {
 /// The follower's error must not suggest that the payment was not made.
 #[test]
 fn follower_of_timed_out_post_gets_unknown_outcome() {
-    let coalesce = Coalesce::builder().wait(TIMEOUT).build();
+    let coalesce = Coalesce::builder().wait(TIMEOUT).merge_writes(true).build();
     let followers = coalesce.clone();
     let times_out = move |_: Request<SendBody>, _: MiddlewareNext| {
         while followers.stats().waiting < 1 {

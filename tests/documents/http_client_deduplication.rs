@@ -45,7 +45,7 @@ fn at_once(backend: &Backend, coalesce: &Coalesce, count: u64, send: impl Fn() -
 #[test]
 fn identical_requests_in_flight_are_sent_once() {
     let backend = Backend::held();
-    let (agent, coalesce) = agent(|it| it);
+    let (agent, coalesce) = agent(|builder| builder.merge_writes(true));
     let send = || charge(&agent, &backend.url, "100", Wish::new());
     at_once(&backend, &coalesce, 8, send);
 }
@@ -100,7 +100,7 @@ fn the_second_click_of_a_double_click_finds_the_response() {
 
 /// Without a visitor, equal requests may be distinct operations, such as three taps on "+1".
 #[test]
-fn without_a_visitor_only_requests_in_flight_are_joined() {
+fn without_a_visitor_consecutive_requests_are_sent() {
     let backend = Backend::held();
     backend.release();
     let (agent, _) = agent(|it| it);

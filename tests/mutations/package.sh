@@ -162,8 +162,8 @@ mutate follower-resends-a-timed-out-write \
     client_cases.py::Duplicates::test_follower_resends_only_idempotent_methods_after_a_timeout \
     _client/shared.py 's/ and \(call\.anyone_may_resend\(\) or is_unsent\)//'
 mutate empty-cookie-identifies-a-guest \
-    client_visitors.py::Cookies::test_empty_cookie_identifies_nobody \
-    _client/visitors.py 's/bool\(cookie\.value or cookie\.is_nameless\) and not/not/'
+    client_visitors.py::Persons::test_persons_match_the_vectors \
+    _common/persons.py 's/if not has_id\(cookie\.value\):/if False:/'
 mutate stale-private-response-is-shared \
     client_credentials.py::OverHttpx::test_stale_response_is_not_served_to_another_caller \
     _client/attempts.py 's/and self\._may_read\(stale_response\)//'

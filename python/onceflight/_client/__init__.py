@@ -13,7 +13,7 @@ When the head of the leader's response arrives, ``_send_for_all`` in ``attempts`
 
 (1) ``read_ahead`` reads the body if the request has followers, or is sent by a separate thread or task (``detached``).
 
-HTTPower, an HTTP client for Elixir, briefly replays a finished response to every equal request. This package replays it
-only to the same visitor (see ``visitors``), because equal bytes do not prove a double click. Two people's carts may be
-equal too, and dropping one of their orders would lose data silently.
+HTTPower, an HTTP client for Elixir, merges all equal requests. By default, this package merges writes only for one
+identified visitor (see ``visitors``), because equal bytes do not prove a double click. Two people's carts may be equal
+too, and dropping one of their orders would lose data silently.
 """
