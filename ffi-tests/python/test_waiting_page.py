@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
+from unittest import mock
 from urllib.parse import urlencode
 
 import databases
@@ -25,7 +26,7 @@ BROWSER = {
     "Host": "shop.example",
     "Accept": "text/html",
     "Content-Type": "application/x-www-form-urlencoded",
-    "Cookie": "login=ada",
+    "Cookie": "login=ada-k3v9x0q7m2c8z5w1",
 }
 
 RECEIPT = 200, "Your receipt"
@@ -135,6 +136,14 @@ class WaitingPage:
                 customer = self.double_click(view, "good")
                 self.assert_page(customer.poll(), RECEIPT)
                 self.assertEqual(customer.cards_tried(), ["good"])
+
+    def test_a_guests_poll_receives_the_receipt_of_its_own_payload_only(self):
+        guest = {"Cookie": "lang=de"}
+        with mock.patch.dict(BROWSER, guest):
+            self.assert_page(self.double_click("key", "good").poll(), RECEIPT)
+            customer = self.double_click("key", "declined")
+            self.assert_page(customer.click("good"), RECEIPT)
+            self.assertNotIn(RECEIPT[1], customer.poll().text)
 
     def test_a_form_at_a_busy_lock_is_not_promised_to_be_processed(self):
         customer = Customer(self, "lock")
