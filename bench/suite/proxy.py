@@ -73,8 +73,8 @@ class Proxies(Servers):
     def onceflight(self, backend: Server, *flags: str) -> Server:
         port = free_port()
         addresses = ["--listen", f"127.0.0.1:{port}", "--backend", f"http://127.0.0.1:{backend.port}"]
-        # A short TTL keeps the stored keys from accumulating over the rounds.
-        command = [str(self._program), "proxy", *addresses, "--ttl", "60s", *flags]
+        # A short TTL keeps the stored keys from accumulating over the rounds. A later --store overrides this one.
+        command = [str(self._program), "proxy", *addresses, "--ttl", "60s", "--store", "memory:", *flags]
         process = subprocess.Popen(command, stdout=subprocess.DEVNULL, env=os.environ | {"RUST_LOG": "error"})
         return self.add(process, port)
 
@@ -100,7 +100,7 @@ def measure(recorder: Recorder) -> None:
         gets = {
             "nginx": plain,
             "nginx cache lock": servers.nginx(PROXY, backend=backend.port, extra=CACHE_LOCK),
-            "onceflight": servers.onceflight(backend),
+            "onceflight": servers.onceflight(backend, "--coalesce", "get,head"),
         }
         # GET comes last, because nginx keeps deleting cache files after its rounds.
         for method, proxies in (("post", posts), ("get", gets)):

@@ -193,10 +193,16 @@ impl Proxy {
         Self::spawn(Some(("RUST_LOG", "info")), flags)
     }
 
-    /// Starts a proxy with a command that runs the binary.
+    /// Starts a proxy with a command that runs the binary. Its keys are in memory, unless the flags
+    /// or the command's variables select a store.
     pub fn run(program: &mut Command, flags: &[&str]) -> Self {
-        if !program.get_envs().any(|(name, value)| name == "RUST_LOG" && value.is_some()) {
+        if !sets_variable(program, "RUST_LOG") {
             program.env("RUST_LOG", "onceflight=trace");
+        }
+        if !sets_variable(program, "ONCEFLIGHT_STORE")
+            && !sets_variable(program, "CREDENTIALS_DIRECTORY")
+        {
+            program.env("ONCEFLIGHT_STORE", "memory:");
         }
         let long =
             ["--wait-ms", "600000", "--backend-timeout-ms", "600000", "--restart-wait-ms", "0"];
@@ -333,6 +339,10 @@ impl Drop for Proxy {
     }
 }
 
+fn sets_variable(command: &Command, variable: &str) -> bool {
+    command.get_envs().any(|(name, value)| name == variable && value.is_some())
+}
+
 /// An SQLite store in a temporary directory.
 pub struct Scratch(TempDir);
 
@@ -363,6 +373,8 @@ pub fn command(arguments: &[&str]) -> Command {
 
 pub fn piped(command: &mut Command) -> &mut Command {
     command.env_remove("RUST_LOG").env_remove("ONCEFLIGHT_SECRET").env_remove("ONCEFLIGHT_STORE");
+    // No test may use the default stores in the developer's home directory.
+    command.env("XDG_STATE_HOME", "/dev/null");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped())
 }
 

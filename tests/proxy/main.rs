@@ -6,6 +6,7 @@
 //! request has joined. A test therefore knows that all requests are in place before it releases the
 //! backend.
 
+mod addresses;
 mod admin;
 mod advice;
 mod backend;
@@ -19,6 +20,7 @@ mod connections;
 mod cookies;
 mod cors;
 mod credentials;
+mod default_store;
 mod deployment;
 mod evict_all;
 mod forwarding;

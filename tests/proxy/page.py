@@ -31,6 +31,8 @@ def main():
         "127.0.0.1:0",
         "--admin",
         "127.0.0.1:0",
+        "--store",
+        "memory:",
     ]
     proxy = subprocess.Popen([sys.argv[1], "proxy", *flags], stdout=subprocess.PIPE, text=True)
     try:

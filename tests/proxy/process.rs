@@ -183,6 +183,10 @@ fn a_wrong_command_line_is_explained() {
             &["proxy", "--store", "sqlite:unused.db", "--max-kept", "1000"],
             "--max-kept applies only",
         ),
+        (
+            &["proxy", "--backend", "unix:/site", "--max-kept", "1000"],
+            "--max-kept applies only to --store memory:",
+        ),
         (&["proxy", "--max-connections", "0"], "--max-connections must be at least 1"),
         (&["proxy", "--max-body-memory", "1000"], "--max-body-memory must be at least twice"),
         (&["proxy", "--max-body", "1000000000"], "--max-body-memory must be at least twice"),

@@ -123,6 +123,7 @@ for _ in range(4):
 fn systemd(flags: &[&str]) -> (Child, String, Lines<BufReader<ChildStderr>>) {
     let mut systemd = Command::new("python3");
     systemd.args(["-c", SYSTEMD, env!("CARGO_BIN_EXE_onceflight"), "proxy"]).args(flags);
+    systemd.args(["--store", "memory:"]);
     let mut systemd = piped(&mut systemd).stdin(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
     BufReader::new(systemd.stdout.take().unwrap()).read_line(&mut line).unwrap();

@@ -124,7 +124,7 @@ fn cdn_headers_do_not_prevent_coalescing() {
         headers.extend(added.map(|name| (name, number.to_string())));
         headers
     };
-    assert_eq!(backend_requests(&[], "/tea/", via_cdn), 3);
+    assert_eq!(backend_requests(&["--coalesce", "get,head"], "/tea/", via_cdn), 3);
 }
 
 #[test]

@@ -20,6 +20,7 @@ mod principal;
 mod proxy;
 mod run;
 mod server;
+mod state_directory;
 mod text_file;
 mod units;
 
@@ -43,7 +44,7 @@ Environment:
   RUST_LOG           The proxy's log level, such as debug
 
 Files:
-  ~/.local/state/onceflight  The default store of `run`; see XDG_STATE_HOME
+  ~/.local/state/onceflight  The default stores; see XDG_STATE_HOME
   /etc/default/onceflight    The flags of the proxy in onceflight.service
 
 Exit status:

@@ -15,7 +15,7 @@
 //! `hints.rs` remembers the results of step 4, so that later requests avoid useless waits.
 //! `writes.rs` and `invalidation.rs` keep requests from joining a fetch that started before a
 //! write. `overdue.rs` replaces a fetch that hangs, `allowance.rs` decides when, and
-//! `long_waits.rs` logs the fetch.
+//! `long_waits.rs` logs the fetch. `addresses.rs` logs advice for the proxy's operator.
 //!
 //! | term | meaning |
 //! |-|-|
@@ -63,6 +63,7 @@
 //! - A read bypasses immediately during the hit-for-pass period, or if it requests an event
 //!   stream.
 
+mod addresses;
 mod allowance;
 mod buffer;
 mod dispatch;

@@ -30,6 +30,7 @@ def metrics(program: Path) -> Iterator[tuple[str, str]]:
     with socket.create_server(("127.0.0.1", 0)) as backend:
         url = f"http://127.0.0.1:{backend.getsockname()[1]}"
         command = [program, "proxy", "--backend", url, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"]
+        command += ["--store", "memory:"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, env={}) as proxy:
             try:
                 address = next(line.split()[-1] for line in proxy.stdout if line.startswith("admin on "))

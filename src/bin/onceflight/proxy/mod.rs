@@ -50,6 +50,7 @@ mod demo;
 mod error_page;
 mod handler;
 mod headers;
+mod key_store;
 mod metrics;
 mod observe;
 mod options;

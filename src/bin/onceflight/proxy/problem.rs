@@ -13,8 +13,8 @@ use onceflight::store::MemoryStore;
 use crate::server::Reply;
 
 /// The remedy for a key whose outcome is unknown.
-pub const REMEDY: &str = "`onceflight evict` releases a key in a --store. With --take-over, the proxy executes such \
-     requests again";
+pub const REMEDY: &str = "`onceflight evict` releases a key, unless it is in memory. With --take-over, the proxy \
+     executes such requests again";
 
 /// Describes the limit that rejected a request. A table always attaches an error to its rejections,
 /// so a rejection without an error comes from the memory budget.

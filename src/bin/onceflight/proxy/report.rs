@@ -57,7 +57,7 @@ pub fn request(
     }
     if let Some(key) = response.extensions().get::<RecordKey>() {
         let remedy = if (&**proxy.table().store() as &dyn Any).is::<MemoryStore>() {
-            "Restarting the proxy releases the key. With a --store, `onceflight evict` releases it"
+            "Restarting the proxy releases the key. In any other store, `onceflight evict` releases it"
                 .into()
         } else {
             format!(

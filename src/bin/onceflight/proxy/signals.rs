@@ -52,7 +52,7 @@ fn try_reload(arguments: &[OsString], proxy: &Proxy) -> Result<ProxyOptions, Com
         certificate.replace(new);
     }
     proxy.error_page.replace(page);
-    proxy.coalesce.replace_identity(options.identity.clone());
+    proxy.coalesce.replace_identity(options.coalescing_rules(proxy.observation.is_some()));
     options.log();
     Ok(options)
 }

@@ -1,9 +1,6 @@
 //! Derives a job's record key, and opens its store.
 
-use std::fs::DirBuilder;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{env, io};
 
@@ -13,9 +10,13 @@ use onceflight::{Error, Fingerprinter};
 use super::exit::Exit;
 use super::options::Options;
 use super::system;
+use crate::state_directory;
 
 /// The scope of all jobs.
 pub const SCOPE: &str = "onceflight-run";
+
+/// The name of the default store's file.
+const DEFAULT_FILE: &str = "run.db";
 
 /// Returns `--key` verbatim, or else the program's name and a hash. The arguments are hashed
 /// because they may contain passwords.
@@ -60,41 +61,15 @@ fn finish_with_command(mut hash: Fingerprinter, options: &Options) -> RecordId {
     RecordId(*hash.finish().as_bytes())
 }
 
-/// Returns the user's state directory for `run`.
-pub(super) fn state_directory() -> io::Result<PathBuf> {
-    let named = env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
-    let default =
-        || env::home_dir().filter(|it| it.is_absolute()).map(|it| it.join(".local/state"));
-    let state = named.or_else(default).ok_or_else(|| {
-        io::Error::other("this user has no home directory; set XDG_STATE_HOME, or add --store")
-    })?;
-    Ok(state.join("onceflight"))
-}
-
-/// Creates a directory that only its owner can read, since it holds the output of jobs.
-pub(super) fn make_private(directory: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)
-}
-
 /// Returns the URL of the store that is used when none is configured.
 pub fn default_store() -> io::Result<String> {
-    let file = state_directory()?.join("run.db");
-    let text = file.to_str().ok_or_else(|| {
-        io::Error::other(format!("{} is not valid UTF-8; set XDG_STATE_HOME", file.display()))
-    })?;
-    Ok(format!("sqlite:{text}"))
+    state_directory::store_url(DEFAULT_FILE)
 }
 
 /// Opens the configured store, or else the default one, which is created if necessary.
 pub(super) fn open_store(options: &Options) -> Result<Arc<dyn Store>, Error> {
-    if let Some(url) = &options.store {
-        return store::open(url);
+    match &options.store {
+        Some(url) => store::open(url),
+        None => store::open(&state_directory::prepare_store(DEFAULT_FILE)?),
     }
-    let failed = |error: io::Error| Error::store(error.to_string());
-    let directory = state_directory().map_err(failed)?;
-    make_private(&directory).map_err(|error| {
-        let remedy = "set XDG_STATE_HOME, or add --store";
-        Error::store(format!("{} cannot be created: {error}; {remedy}", directory.display()))
-    })?;
-    store::open(&default_store().map_err(failed)?)
 }

@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use super::output::{Chunk, Head, Printer, Stream};
 use super::record::Run;
-use super::{slot, system};
+use super::system;
+use crate::state_directory;
 
 /// The kinds of the last two chunks.
 const EXIT: u8 = 3;
@@ -25,7 +26,7 @@ const SETTLED: u8 = 4;
 const MAX_SIZE: u64 = 1 << 30;
 
 fn directory() -> io::Result<PathBuf> {
-    Ok(slot::state_directory()?.join("output"))
+    Ok(state_directory::path()?.join("output"))
 }
 
 fn is_locked(file: &File) -> bool {
@@ -43,7 +44,7 @@ pub struct SpoolWriter {
 impl SpoolWriter {
     pub fn create(run: &Run) -> io::Result<Self> {
         let directory = directory()?;
-        slot::make_private(&directory)?;
+        state_directory::make_private(&directory)?;
         remove_orphans(&directory)?;
         let path = directory.join(&run.id);
         let file = File::create_new(&path)?;

@@ -28,8 +28,12 @@ impl Aspects {
     pub const IGNORED_HEADERS: Self = Self(1 << 7);
     pub const IGNORED_PARAMETERS: Self = Self(1 << 8);
     pub const IGNORED: Self = Self(0b111 << 6);
-    /// The headers that gateways add.
+    /// The headers that gateways add, except those with the client's address.
     pub const ROUTE: Self = Self(1 << 9);
+    /// The client's address, by which a server may grant access.
+    pub const ADDRESS: Self = Self(1 << 10);
+    /// Everything that gateways add.
+    pub const GATEWAY: Self = Self(Self::ROUTE.0 | Self::ADDRESS.0);
     /// The headers that browsers add. Each header has its own bit, so that `Vary: User-Agent`
     /// doesn't separate visitors by their `Referer`.
     pub const BROWSER: Self = Self(u32::MAX << FIRST_BROWSER_BIT);
@@ -39,6 +43,7 @@ impl Aspects {
     pub fn of_header(name: &str) -> Option<Self> {
         match BROWSERS.iter().position(|(known, _)| is_one_of(name, &[known])) {
             Some(at) => Some(Self(Self::USER_AGENT.0 << at)),
+            None if is_one_of(name, &ADDRESSES) => Some(Self::ADDRESS),
             None => is_one_of(name, &GATEWAYS).then_some(Self::ROUTE),
         }
     }
@@ -85,7 +90,7 @@ impl BitAnd for Aspects {
     }
 }
 
-const NAMES: [(Aspects, &str); 10] = [
+const NAMES: [(Aspects, &str); 11] = [
     (Aspects::PREFERRED, "the preferred type, language or encoding"),
     (Aspects::TYPES, "Accept"),
     (Aspects::LANGUAGES, "Accept-Language"),
@@ -96,9 +101,10 @@ const NAMES: [(Aspects, &str); 10] = [
     (Aspects::IGNORED_HEADERS, "ignored headers"),
     (Aspects::IGNORED_PARAMETERS, "ignored parameters"),
     (Aspects::ROUTE, "gateway headers"),
+    (Aspects::ADDRESS, "the client's address"),
 ];
 
-const FIRST_BROWSER_BIT: u32 = 10;
+const FIRST_BROWSER_BIT: u32 = 11;
 
 /// The name patterns of browser headers, and their labels for the log. The first matching pattern
 /// applies. There is no pattern `sec-*`, because some gateways name the user in `sec-username`.
@@ -125,24 +131,10 @@ const BROWSERS: [(&str, &str); 17] = [
 /// Gateway headers that don't affect a response. All other gateway headers are compared. For
 /// example, `cf-access-jwt-assertion` and `x-amzn-oidc-data` name the user, and shops choose prices
 /// by `cf-ipcountry`.
-const GATEWAYS: [&str; 42] = [
+const GATEWAYS: [&str; 29] = [
     "via",
     "priority",
     "cdn-loop",
-    // These carry the client's address.
-    "x-forwarded-for",
-    "x-real-ip",
-    "true-client-ip",
-    "cf-connecting-ip",
-    "cf-connecting-ipv6",
-    "cf-pseudo-ipv4",
-    "cloudfront-viewer-address",
-    "fastly-client-ip",
-    "fly-client-ip",
-    "x-azure-clientip",
-    "x-azure-socketip",
-    "x-envoy-external-address",
-    "x-original-forwarded-for",
     // These change with every request.
     "traceparent",
     "tracestate",
@@ -170,4 +162,21 @@ const GATEWAYS: [&str; 42] = [
     "fly-request-id",
     "x-timer",
     "x-varnish",
+];
+
+/// Gateway headers that carry the client's address.
+const ADDRESSES: [&str; 13] = [
+    "x-forwarded-for",
+    "x-real-ip",
+    "true-client-ip",
+    "cf-connecting-ip",
+    "cf-connecting-ipv6",
+    "cf-pseudo-ipv4",
+    "cloudfront-viewer-address",
+    "fastly-client-ip",
+    "fly-client-ip",
+    "x-azure-clientip",
+    "x-azure-socketip",
+    "x-envoy-external-address",
+    "x-original-forwarded-for",
 ];

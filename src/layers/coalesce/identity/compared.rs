@@ -128,7 +128,7 @@ impl ComparableRequest {
         // compared.
         let relevance_of = |default| match default {
             Relevance::As(aspect)
-                if !reads && !aspect.intersects(Aspects::ROUTE | Aspects::USER_AGENT) =>
+                if !reads && !aspect.intersects(Aspects::GATEWAY | Aspects::USER_AGENT) =>
             {
                 Relevance::Always
             }
@@ -160,6 +160,9 @@ impl ComparableRequest {
                 Relevance::As(aspect) => details.add_header(aspect, name, value.as_bytes()),
                 Relevance::Never => {}
             }
+        }
+        if let Some(peer_address) = identity.peer_address {
+            details.add(Aspects::ADDRESS, [b":peer:", peer_address(request)]);
         }
         // These names can't collide with real headers.
         for (name, value) in [

@@ -61,9 +61,13 @@ pub struct Identity {
     ignored_writes: Paths,
     methods: Vec<Method>,
     others: Vec<CustomPart>,
+    /// Set by [`separate_addresses`](Self::separate_addresses).
+    peer_address: Option<PeerAddressFn>,
     /// The number of times that the layer's rules have been replaced.
     pub(crate) generation: u64,
 }
+
+type PeerAddressFn = fn(&Parts) -> &[u8];
 
 type ExtractFn = dyn Fn(&Parts) -> Vec<u8> + Send + Sync;
 
@@ -86,6 +90,7 @@ impl Default for Identity {
             ignored_writes: Paths::default(),
             methods: vec![Method::GET, Method::HEAD],
             others: Vec::new(),
+            peer_address: None,
             generation: 0,
         }
     }
@@ -239,6 +244,12 @@ impl Identity {
         name.is_none_or(|name| self.cookies.of(name) == Some(true) || !is_analytics(name))
     }
 
+    /// Shares a response between client addresses only if it is public. An address consists of the
+    /// gateway headers that carry one, and of the connection's address, which `peer_address` returns.
+    pub fn separate_addresses(&mut self, peer_address: PeerAddressFn) {
+        self.peer_address = Some(peer_address);
+    }
+
     /// Returns these rules without their ignored parts and public pages.
     #[must_use]
     pub fn strict(&self) -> Self {
@@ -277,6 +288,10 @@ impl Identity {
 impl Identity {
     pub(crate) fn is_public(&self, uri: &Uri) -> bool {
         self.public.contains(uri)
+    }
+
+    pub(crate) fn separates_addresses(&self) -> bool {
+        self.peer_address.is_some()
     }
 
     /// Returns whether the operator ignores any header, cookie or parameter.

@@ -50,6 +50,11 @@ impl Findings {
             "# Suggested settings for --config. Review them first: they cover only the observed \
              pages."
         )?;
+        writeln!(
+            text,
+            "\n# The figures assume that no page depends on the client's address. If none does, \
+             add:\n# coalesce get,head"
+        )?;
         let mut names: BTreeMap<&Name, Stats> = BTreeMap::new();
         for (name, info) in &self.names {
             let stats = self.stats(self.pages.values(), |names| self.is_evidence_for(names, name));

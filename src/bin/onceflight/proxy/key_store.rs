@@ -1,0 +1,106 @@
+//! Chooses and opens the store for idempotency keys.
+//!
+//! | The proxy has | Its keys are in |
+//! |-|-|
+//! | `--store` | that store |
+//! | `--observe`, or no `--backend` | memory, because it has no keys that must survive a restart |
+//! | anything else | its backend's own SQLite file, in the state directory |
+//!
+//! If that file cannot be opened, the proxy still starts, because a proxy that only coalesces must
+//! work on a read-only system. Requests with a key then get 503. Keeping their keys in memory
+//! instead would repeat them after a restart.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use onceflight::idempotency::Builder;
+use onceflight::store::{
+    Claim, Claimed, Held, MemoryStore, News, Record, RecordId, RecordKey, Release, Settled, Store,
+    Token,
+};
+use onceflight::{Error, Fingerprint, IdempotencyTable, Response};
+
+use super::options::ProxyOptions;
+use crate::state_directory;
+
+/// Opens the table over the store that the options select.
+pub fn open(options: &ProxyOptions, table: Builder) -> Result<IdempotencyTable, Error> {
+    if let Some(url) = options.shared_store() {
+        return table.open_late(url);
+    }
+    let in_memory = || Arc::new(MemoryStore::bounded(options.max_kept()));
+    let Some(backend) = options.backend.as_ref().filter(|_| options.has_default_store()) else {
+        log::info!("keys are kept in memory until this process exits");
+        return table.over(in_memory());
+    };
+    let file_name = file_name(backend);
+    if options.check {
+        // The check creates no file, because the proxy may run as another user.
+        log::info!("without --store, keys are kept in {file_name}, in the state directory");
+        return table.over(in_memory());
+    }
+    let opened = state_directory::prepare_store(&file_name)
+        .and_then(|url| Ok((table.clone().open_late(&url)?, url)));
+    match opened {
+        Ok((table, url)) => {
+            log::info!("keys are kept in the default store, --store {url}");
+            Ok(table)
+        }
+        Err(error) => {
+            log::warn!(
+                "requests with a key will get 503 until the proxy is restarted with a writable \
+                 XDG_STATE_HOME or with --store: {error}"
+            );
+            table.over(Arc::new(Unusable(error)))
+        }
+    }
+}
+
+/// Returns whether other processes, earlier or concurrent, may have written to the store.
+pub fn is_shared(store: &dyn Any) -> bool {
+    !store.is::<MemoryStore>() && !store.is::<Unusable>()
+}
+
+/// Returns the name of a backend's default file. A change to this function would hide stored keys.
+///
+/// Each backend has its own file, because clients may reach two backends under one host name, and
+/// send both the same key.
+fn file_name(backend: &str) -> String {
+    let backend = backend.trim_end_matches('/');
+    format!("proxy-{}.db", Fingerprint::of([backend]))
+}
+
+/// Replaces a default store that could not be opened. Every call fails with the cause.
+#[derive(Debug)]
+struct Unusable(Error);
+
+/// Implements [`Store`] methods that return the error.
+macro_rules! fail {
+    ($(fn $method:ident($($type:ty),*) -> $output:ty;)*) => {$(
+        fn $method(&self, $(_: $type,)* _: Instant) -> Result<$output, Error> {
+            Err(Error::store(format!("the default store could not be opened: {}", self.0)))
+        }
+    )*};
+}
+
+impl Store for Unusable {
+    fail! {
+        fn claim(&RecordKey, &Claim<'_>) -> Claimed;
+        fn renew(&RecordKey, Held, Option<Duration>) -> Settled;
+        fn checkpoint(&RecordKey, Held, &[u8]) -> Settled;
+        fn complete(&RecordKey, Held, &Response, Duration) -> Settled;
+        fn release(&RecordKey, Held, Release) -> Settled;
+        fn forget(&RecordKey) -> bool;
+        fn read(&RecordKey) -> Option<Record>;
+        fn list(&[u8], Option<RecordId>, usize) -> Vec<Record>;
+        fn evict(&RecordKey) -> bool;
+        fn purge(usize) -> usize;
+        fn listen() -> Box<dyn News>;
+    }
+
+    /// No claim has taken effect. An error would make the table retry the withdrawal.
+    fn withdraw(&self, _: &RecordKey, _: Token, _: Instant) -> Result<(), Error> {
+        Ok(())
+    }
+}

@@ -1,0 +1,162 @@
+//! Where a proxy without `--store` keeps its keys.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use hyper::StatusCode;
+use hyper::header::HeaderValue;
+use test_support::temp_dir;
+
+use crate::harness::{Backend, DeadBackend, Proxy, command, get, run};
+use crate::idempotency::{pay, problem};
+use crate::server::text;
+
+/// Returns the program with this `XDG_STATE_HOME`, and without a configured store.
+fn program(state: &Path) -> Command {
+    let mut program = command(&[]);
+    program.env("XDG_STATE_HOME", state).env("ONCEFLIGHT_STORE", "");
+    program
+}
+
+fn start(state: &Path, backend: &str, flags: &[&str]) -> Proxy {
+    Proxy::run(&mut program(state), &[&["--backend", backend], flags].concat())
+}
+
+/// Starts a backend that numbers its responses, and sets a cookie at `/login`.
+fn shop(name: &'static str) -> Backend {
+    Backend::start(move |nth, request| {
+        let mut response = text(StatusCode::OK, format!("{name} {nth}"));
+        if request.uri().path() == "/login" {
+            response.headers_mut().insert("set-cookie", HeaderValue::from_static("sid=ada"));
+        }
+        response
+    })
+}
+
+fn order(proxy: &Proxy) -> String {
+    String::from_utf8(pay(&proxy.url("/orders"), "1", "cup").body).unwrap().trim_end().into()
+}
+
+/// Returns the number of cookies in the response to a login.
+fn login_cookies(proxy: &Proxy) -> usize {
+    get(&proxy.url("/login")).headers.get_all("set-cookie").iter().count()
+}
+
+fn logged_store(proxy: &Proxy) -> String {
+    let line = proxy.wait_for(|line| line.contains("keys are kept in the default store"));
+    line.split_once("--store ").unwrap().1.into()
+}
+
+#[test]
+fn response_survives_a_crash() {
+    for flags in [&[][..], &["--at-most-once"]] {
+        let state = temp_dir();
+        let shop = shop("tea");
+        let proxy = start(state.path(), &shop.url, flags);
+        assert_eq!(order(&proxy), "tea 1");
+        proxy.kill();
+        assert_eq!(order(&start(state.path(), &format!("{}/", shop.url), flags)), "tea 1");
+    }
+}
+
+#[test]
+fn restarted_proxy_still_issues_client_ids() {
+    let state = temp_dir();
+    let shop = shop("tea");
+    let proxy = start(state.path(), &shop.url, &[]);
+    assert_eq!(login_cookies(&proxy), 1);
+    order(&proxy);
+    proxy.kill();
+    assert!(login_cookies(&start(state.path(), &shop.url, &[])) > 1);
+}
+
+#[test]
+fn each_backend_has_its_own_keys() {
+    let state = temp_dir();
+    let shops = [shop("tea"), shop("coffee")];
+    let receipts = shops.each_ref().map(|shop| order(&start(state.path(), &shop.url, &[])));
+    assert_eq!(receipts, ["tea 1", "coffee 1"]);
+}
+
+/// A file with another name would hide the keys that users have stored.
+#[test]
+fn file_has_a_fixed_name_and_is_private() {
+    let state = temp_dir();
+    let proxy = start(state.path(), "unix:/run/shop.sock", &[]);
+    let file = state.path().join("onceflight/proxy-ee91fa53da5ddd09e055d9937bf25c11.db");
+    assert_eq!(logged_store(&proxy), format!("sqlite:{}", file.display()));
+    let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+    assert_eq!(mode(&file), 0o600);
+    assert_eq!(mode(file.parent().unwrap()), 0o700);
+}
+
+#[test]
+fn logged_store_lets_an_operator_evict_a_key() {
+    let state = temp_dir();
+    let shop = shop("tea");
+    let proxy = start(state.path(), &shop.url, &[]);
+    let store = logged_store(&proxy);
+    assert_eq!(order(&proxy), "tea 1");
+    let output = run(&["evict", "--store", &store, "--path", "/orders", "--key", "1"]);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(order(&proxy), "tea 2");
+}
+
+#[test]
+fn unusable_file_fails_only_requests_with_a_key() {
+    let shop = shop("tea");
+    let state = temp_dir();
+    let store = logged_store(&start(state.path(), &shop.url, &[]));
+    let file = store.strip_prefix("sqlite:").unwrap();
+    // Unlike missing permissions, a directory in the file's place also stops root.
+    fs::remove_file(file).unwrap();
+    fs::create_dir(file).unwrap();
+    for state in [state.path(), Path::new("/dev/null")] {
+        let mut proxy = start(state, &shop.url, &["--admin", "127.0.0.1:0"]);
+        proxy.wait_for(|line| line.starts_with("WARN: requests with a key will get 503"));
+        let before = shop.seen();
+        let reply = pay(&proxy.url("/orders"), "1", "cup");
+        assert_eq!((reply.status, &*problem(&reply)), (503, "unavailable"));
+        assert_eq!(shop.seen(), before);
+        assert_eq!(get(&proxy.url("/")).status, 200);
+        for path in ["/healthz", "/metrics"] {
+            assert_eq!(get(&proxy.admin_url(path)).status, 200, "{path}");
+        }
+        proxy.signal("TERM");
+        let (status, log) = proxy.end();
+        assert!(status.success() && log.contains(&"INFO: stopped".into()), "{log:?}");
+    }
+}
+
+#[test]
+fn proxy_without_a_usable_file_adds_no_cookie() {
+    let shop = shop("tea");
+    assert_eq!(login_cookies(&start(Path::new("/dev/null"), &shop.url, &[])), 1);
+}
+
+#[test]
+fn proxy_that_keeps_no_keys_writes_no_file() {
+    let state = temp_dir();
+    let backend = DeadBackend::new();
+    for flags in [&["--observe"][..], &["--store", "memory:"]] {
+        start(state.path(), &backend.url, flags);
+    }
+    for flags in [&["--check", "--backend", &backend.url][..], &["--demo-exit"]] {
+        let output = program(state.path()).arg("proxy").args(flags).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    assert_eq!(fs::read_dir(state.path()).unwrap().count(), 0);
+}
+
+/// Neither the image's user nor the service has a home directory.
+#[test]
+fn packages_put_the_file_into_their_writable_directory() {
+    let image = include_str!("../../packaging/Containerfile");
+    assert!(image.contains("\nENV XDG_STATE_HOME=/var/lib\n"));
+    assert!(image.contains("install -d -o nobody /var/lib/onceflight\n"));
+    let unit = include_str!("../../packaging/onceflight.service");
+    assert!(unit.contains("\nEnvironment=XDG_STATE_HOME=/var/lib\n"));
+    assert!(unit.contains("\nStateDirectory=onceflight\n"));
+}
