@@ -187,3 +187,40 @@ class TestPayments:
             for process in open_dedicated_connections(shop, count, "SELECT connection_id()"):
                 database.admin.exec_driver_sql(f"KILL {process}")
             assert (shop.pay(1), shop.charges, caplog.messages) == (200, [0, 1], [])
+
+    @pytest.mark.parametrize("hook", ["checkout", "before_cursor_execute"])
+    def test_a_connection_that_uvloop_has_closed_fails_no_payment(self, hook):
+        """MySQL's asynchronous drivers pass this error on, and SQLAlchemy doesn't take it for a disconnect."""
+        errors = [RuntimeError("unable to perform operation on <TCPTransport closed=True>; the handler is closed")]
+
+        def fail_once(*_):
+            if errors:
+                raise errors.pop()
+
+        with Database(MYSQL) as database, FlaskShop(database.url, LOCK) as shop:
+            assert shop.pay(0) == 200
+            event.listen(
+                dedicated_connection_of(shop.engine).pool if hook == "checkout" else shop.engine, hook, fail_once
+            )
+            assert (shop.pay(1), shop.charges, errors) == (200, [0, 1], [])
+
+    def test_the_table_locks_of_a_backup_roll_back_no_payment_on_mysql(self):
+        def back_up():
+            with shop.engine.connect() as backup:
+                backup.exec_driver_sql("LOCK TABLES onceflight_records READ, receipts READ")
+                backup.exec_driver_sql("UNLOCK TABLES")
+
+        def start_backup(connection, cursor, sql, *_):
+            if sql.startswith("INSERT INTO receipts"):
+                backups.append(Thread(back_up))
+                until(lambda: database.admin.scalar(waiting), "the backup's wait")
+
+        waiting = text(
+            "SELECT count(*) FROM information_schema.processlist WHERE db = database() AND state LIKE 'Wait%'"
+        )
+        backups = []
+        with Database(MYSQL) as database, FlaskShop(database.url, LOCK) as shop:
+            event.listen(shop.engine, "after_cursor_execute", start_backup)
+            status = shop.pay(1)
+            backups[0].result()
+            assert (status, database.receipts()) == (200, [1])

@@ -356,7 +356,7 @@ class MysqlSnapshots:
     def post(self, handle):
         """Requests a view that calls ``handle`` after another connection has spent the credit."""
 
-        @once
+        @once(atomic=True)
         def view(request):
             on_another_connection(spend_credit)
             return HttpResponse(handle(request))
@@ -464,6 +464,7 @@ class MysqlSnapshots:
             return Group.objects.count()
 
         api = OutdatedUsers()
+        api.atomic = True
         self.assertEqual(api.post(api.prepare(load_user, spend_credit, "method")).json(), "spent")
         api.handle = handle
         self.assertEqual(api.post(api.prepare(load_user, style="method")).json(), 1)

@@ -11,14 +11,14 @@ from django.db import OperationalError, connection, connections, transaction
 from django_api import STYLES, ScopedToken
 from django_isolation import OutdatedUsers, load_user, spend_credit
 
-LOCKING_MODES = ("IMMEDIATE", "EXCLUSIVE")
+MODES = (None, "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 
 
 class TransactionModes(OutdatedUsers):
     """Each test runs on a file with a copy of the test database, which is in memory."""
 
-    protecting_levels = LOCKING_MODES
-    weak_level = None
+    protecting_levels = (None, "IMMEDIATE")
+    test_a_race_causes_no_second_run_if_the_row_could_change_anyway = None  # SQLite has no such level.
 
     def setUp(self):
         super().setUp()
@@ -59,14 +59,14 @@ class TransactionModes(OutdatedUsers):
     def order(self, style="method"):
         return self.post(self.serve(style, [ScopedToken])).json()
 
-    def test_an_atomic_request_holds_the_lock_from_its_start_only_in_a_locking_mode(self):
+    def test_an_atomic_request_holds_the_lock_from_its_start(self):
         self.handle = lambda _: self.is_locked()
-        for mode, style in product((*LOCKING_MODES, "DEFERRED", None), STYLES):
-            with self.subTest(style, mode=mode):
+        for mode, (style, self.atomic) in product(MODES, [*product(STYLES, [None]), ("method", True)]):
+            with self.subTest(style, mode=mode, atomic=self.atomic):
                 self.configure(mode, atomic_requests=True)
-                self.assertEqual(self.order(style), mode in LOCKING_MODES)
+                self.assertIs(self.order(style), True)
 
-    def test_a_block_that_only_reads_holds_the_lock_as_it_does_without_once(self):
+    def test_a_block_that_only_reads_holds_the_lock_until_its_end(self):
         def handle(request):
             locks = [self.is_locked()]
             with transaction.atomic():
@@ -80,8 +80,8 @@ class TransactionModes(OutdatedUsers):
             return [*locks, self.is_locked()]
 
         self.handle = handle
-        for mode, style in product(LOCKING_MODES, ("plain", "method")):
-            with self.subTest(style, mode=mode):
+        for mode, (style, self.atomic) in product(MODES, [("plain", None), ("method", None), ("method", True)]):
+            with self.subTest(style, mode=mode, atomic=self.atomic):
                 self.configure(mode, atomic_requests=False)
                 self.assertEqual(self.order(style), [False, True, False, True, False])
 
@@ -98,6 +98,7 @@ class TransactionModes(OutdatedUsers):
             return committed_names()
 
         self.handle = handle
+        self.atomic = True
         self.configure("IMMEDIATE", atomic_requests=False)
         self.assertEqual(self.order(), ["ada"])
         self.assertEqual(committed_names(), ["ada", "bob"])
@@ -111,7 +112,8 @@ class TransactionModes(OutdatedUsers):
 
         self.handle = handle
         self.configure("IMMEDIATE", atomic_requests=False)
-        self.assertEqual(self.order(), [True, False])
+        for self.atomic in None, True:
+            self.assertEqual(self.order(), [True, False])
 
     def test_a_lock_timeout_before_the_view_releases_the_key(self):
         def lock_at_start_of_block(execute, sql, *arguments):

@@ -35,7 +35,7 @@ def plain(request):
     return redirect("order", create(request).pk)
 
 
-@once
+@once(atomic=True)
 def fails(request, how):
     """Charges, writes an order, and then fails in the way that ``how`` names."""
     charges.append(how)
@@ -107,7 +107,7 @@ def long(request):
     return HttpResponse(f"order {order.pk}")
 
 
-@once
+@once(atomic=True)
 def late(request):
     """Reports after each step whether a transaction has begun, which would lock a SQLite file."""
     states = []
@@ -244,7 +244,7 @@ urlpatterns = [
     path("book/<place>/", Book.as_view()),
     path("message/<int:order>/", message),
     path("unmailed/<int:order>/", unmailed),
-    path("long/", once(long)),
+    path("long/", once(atomic=True)(long)),
     path("long/database/", once(only_database=True)(long)),
     path("late/", late),
     path("member/", member),

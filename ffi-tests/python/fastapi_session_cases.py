@@ -289,7 +289,7 @@ class Sessions(Case):
     def test_async_sessions_work_on_sqlite(self):
         self.check_async(create_async_engine(self.url.replace("sqlite:", "sqlite+aiosqlite:")))
 
-    def test_an_async_session_with_explicit_begin_locks_at_its_first_write(self):
+    def test_an_async_session_with_explicit_begin_holds_the_write_lock_until_the_endpoint_returns(self):
         engine = create_async_engine(self.url.replace("sqlite:", "sqlite+aiosqlite:"), poolclass=NullPool)
         event.listen(engine.sync_engine, "connect", lambda driver, _: setattr(driver, "isolation_level", None))
         event.listen(engine.sync_engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
@@ -300,16 +300,17 @@ class Sessions(Case):
 
         @self.app.post("/")
         @once
-        async def order(session: Annotated[AsyncSession, Depends(get_session)]):
+        async def order(session: Annotated[AsyncSession, Depends(get_session)], tasks: BackgroundTasks):
             await session.execute(select(Order))
-            with closing(sqlite3.connect(engine.url.database, timeout=0)) as other, other:
-                other.execute("INSERT INTO orders (what) VALUES ('another'), ('a third')")
-            seen = (await session.scalars(select(Order.what))).all()
-            await session.execute(text("DELETE FROM orders RETURNING id").columns(Order.id))
-            await session.rollback()
-            return seen
+            self.assertRaisesRegex(sqlite3.OperationalError, "locked", write, "another")
+            tasks.add_task(write, "later")
+            return "read"
 
-        self.assertEqual([self.post().json(), self.orders()], [["another", "a third"]] * 2)
+        def write(what):
+            with closing(sqlite3.connect(engine.url.database, timeout=0)) as other, other:
+                other.execute("INSERT INTO orders (what) VALUES (?)", [what])
+
+        self.assertEqual([self.post().json(), self.orders()], ["read", ["later"]])
 
     @needs_postgres
     def test_async_sessions_work_on_postgres(self):

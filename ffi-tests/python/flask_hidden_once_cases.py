@@ -1,4 +1,4 @@
-"""Tests Flask's warning about a decorator that hides `@once`, because it lacks `functools.wraps`."""
+"""Tests Flask's error for a decorator that hides `@once`, because it lacks `functools.wraps`."""
 
 import functools
 
@@ -6,7 +6,6 @@ import pytest
 from flask import Flask
 from flask.views import MethodView
 
-from onceflight._once import nesting
 from onceflight.flask import Idempotency, once
 
 
@@ -66,19 +65,22 @@ class Shop:
 
         return pay
 
-    def warnings_of(self, view):
-        """Pays two orders and retries both. Returns the warnings."""
+    def errors_of(self, view):
+        """Pays two orders and retries both. Returns the error that prevents that, or what was logged."""
         self.app.post("/<order>")(view)
-        for order in "7878":
-            assert self.app.test_client().post(f"/{order}", headers={"Idempotency-Key": order}).text == "paid"
+        self.app.testing = True
+        try:
+            for order in "7878":
+                assert self.app.test_client().post(f"/{order}", headers={"Idempotency-Key": order}).text == "paid"
+        except RuntimeError as error:
+            assert self.payments == []
+            return [str(error)]
         assert self.payments == ["7", "8"]
         return self.caplog.messages
 
 
 @pytest.fixture
 def shop(tmp_path, caplog):
-    nesting._warn_once.cache_clear()
-    nesting._warn_of_decorator_once.cache_clear()
     return Shop(tmp_path, caplog)
 
 
@@ -86,10 +88,10 @@ def shop(tmp_path, caplog):
 @pytest.mark.parametrize(
     "decorator", [copies_nothing, copies_the_name, takes_only_keywords, CallableObject, hides_below_wraps]
 )
-def test_a_hidden_once_is_logged_once(shop, decorator, options):
-    (warning,) = shop.warnings_of(decorator(shop.new_view(**options)))
-    assert ".pay, so a replay skips" in warning
-    assert "functools.wraps" in warning
+def test_a_hidden_once_is_an_error(shop, decorator, options):
+    (error,) = shop.errors_of(decorator(shop.new_view(**options)))
+    assert ".pay, so a replay would skip" in error
+    assert "functools.wraps" in error
 
 
 @pytest.mark.parametrize(("decorator", "count"), [(copies_nothing, 1), (copies_the_name, 1), (uses_wraps, 0)])
@@ -101,7 +103,7 @@ class TestClassBasedViews:
             def post(self, order):
                 return shop.pay(order)
 
-        assert len(shop.warnings_of(Payment.as_view("pay"))) == count
+        assert len(shop.errors_of(Payment.as_view("pay"))) == count
 
     def test_a_list_of_decorators(self, shop, decorator, count):
         class Payment(MethodView):
@@ -110,15 +112,15 @@ class TestClassBasedViews:
             def post(self, order):
                 return shop.pay(order)
 
-        assert len(shop.warnings_of(Payment.as_view("pay"))) == count
+        assert len(shop.errors_of(Payment.as_view("pay"))) == count
 
 
-def test_a_decorator_with_wraps_is_not_logged(shop):
-    assert shop.warnings_of(uses_wraps(shop.new_view())) == []
+def test_a_decorator_with_wraps_is_accepted(shop):
+    assert shop.errors_of(uses_wraps(shop.new_view())) == []
 
 
 @pytest.mark.parametrize("decorator", [lambda view: view, uses_wraps, copies_the_name])
-def test_a_view_that_calls_another_runs_once_and_is_not_logged(shop, decorator):
+def test_a_view_that_calls_another_runs_once_and_is_accepted(shop, decorator):
     pay = shop.new_view()
     coupons = []
 
@@ -126,15 +128,15 @@ def test_a_view_that_calls_another_runs_once_and_is_not_logged(shop, decorator):
         coupons.append(order)
         return pay(order)
 
-    assert shop.warnings_of(decorator(pay_with_coupon)) == []
+    assert shop.errors_of(decorator(pay_with_coupon)) == []
     assert coupons == ["7", "8"]
 
 
-def test_a_class_that_calls_a_view_of_the_same_name_is_not_logged(shop):
+def test_a_class_that_calls_a_view_of_the_same_name_is_accepted(shop):
     pay = shop.new_view()
 
     class Payment(MethodView):
         def post(self, *arguments, **names):
             return pay(*arguments, **names)
 
-    assert shop.warnings_of(Payment.as_view("pay")) == []
+    assert shop.errors_of(Payment.as_view("pay")) == []

@@ -3,10 +3,11 @@
 import sqlite3
 import sys
 import unittest
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 from unittest import mock
 
 import once_cases
+from flask import g, stream_with_context
 from flask_app import DATABASE, HTML, Case, Mysql, Postgres, Site, on
 from sqlalchemy import event
 from sqlalchemy.exc import OperationalError
@@ -70,6 +71,7 @@ class LateWorkers(Case):
 
         app.post("/note/<what>", endpoint="note")(once(key="7", only_database=True)(order))
         app.post("/pay/<what>", endpoint="pay")(once(key="7")(order))
+        app.post("/atomic/<what>", endpoint="atomic")(once(key="7", atomic=True)(order))
 
     def setUp(self):
         super().setUp()
@@ -81,6 +83,10 @@ class LateWorkers(Case):
             patch = mock.patch.object(target, name, value)
             patch.start()
             self.addCleanup(patch.stop)
+
+    @property
+    def marks_each_commit(self):
+        return not isinstance(self, Mysql)
 
     def late(self, path, meanwhile):
         if "note" in path and type(self) is LateWorkers:
@@ -105,8 +111,9 @@ class LateWorkers(Case):
                 self.assertTrue(decide(self.db.session, "7", happened=False))
                 self.db.session.commit()
 
-        self.assertEqual((self.late("/pay/late", free), self.orders()), (500, []))
-        self.assertEqual(self.client.post("/pay/next").text, "next")
+        path = "/pay" if self.marks_each_commit else "/atomic"
+        self.assertEqual((self.late(f"{path}/late", free), self.orders()), (500, []))
+        self.assertEqual(self.client.post(f"{path}/next").text, "next")
 
     def test_a_late_leader_may_finish_before_a_decision(self):
         def click():
@@ -128,7 +135,8 @@ class LateWorkers(Case):
             self.client.post("/pay/first")
         with self.app.app_context():
             (found,) = unknown_outcomes(self.db.session)
-        self.assertEqual((found.request, found.has_committed), ("POST /pay/first, client, pay: 7", True))
+        has_committed = True if self.marks_each_commit else None
+        self.assertEqual((found.request, found.has_committed), ("POST /pay/first, client, pay: 7", has_committed))
 
 
 SNAPSHOTS = {"connect_args": {"init_command": "SET innodb_snapshot_isolation = ON"}}
@@ -260,15 +268,13 @@ class Transactions(Case):
         @app.post("/<how>")
         @once
         def transact(how):
-            if how in ("slow", "savepoints"):
+            if how == "slow":
                 self.read(how)
             self.add(how)
             if how == "seen":
                 return str(self.seen())
             return "ordered"
 
-        @app.post("/atomic/<how>")
-        @once(atomic=True)
         def together(how):
             if how == "slow":
                 self.db.session.query(self.Order).all()
@@ -288,6 +294,9 @@ class Transactions(Case):
                 self.db.session.add(self.Order(what="after it"))
                 self.db.session.commit()
             return "ordered"
+
+        self.together = together
+        app.post("/atomic/<how>", endpoint="atomic")(once(atomic=True)(together))
 
     def read(self, how):
         with self.db.session.begin_nested() if how == "savepoints" else nullcontext():
@@ -317,8 +326,26 @@ class Transactions(Case):
                 other.execute(self.db.text("INSERT INTO 'order' (what) VALUES ('another')"))
 
         self.meanwhile = order_something_else
-        self.assertEqual([self.post(path).text for path in ("/atomic/slow", "/slow", "/savepoints")], ["ordered"] * 3)
-        self.assertEqual(self.orders(), ["another", "slow", "another", "slow", "another", "savepoints"])
+        self.app.post("/repeatable/<how>")(once(repeatable=True)(self.together))
+        paths = ("/atomic/slow", "/repeatable/slow", "/slow")
+        self.assertEqual([self.post(path).text for path in paths], ["ordered"] * 3)
+        self.assertEqual(self.orders(), ["another", "slow"] * 3)
+
+    def is_locked(self):
+        with closing(sqlite3.connect(self.db.engine.url.database, timeout=0)) as other:
+            with suppress(sqlite3.OperationalError):
+                other.execute("BEGIN IMMEDIATE")
+                return False
+        return True
+
+    def test_a_savepoint_protects_its_reads(self):
+        locks = []
+        self.meanwhile = lambda: locks.append(self.is_locked())
+        for number, policy in enumerate([{}, {"atomic": True}, {"repeatable": True}]):
+            view = once(**policy)(lambda: self.read("savepoints") or self.add() or "ordered")
+            self.app.post(f"/nested/{number}", endpoint=str(number))(view)
+        self.assertEqual([self.post(f"/nested/{number}").text for number in range(3)], ["ordered"] * 3)
+        self.assertEqual((locks, self.orders()), ([True] * 3, ["tea"] * 3))
 
     def test_a_write_that_looks_like_a_read_can_be_undone(self):
         insert = "INSERT INTO 'order' (what) VALUES ('undone')"
@@ -399,9 +426,47 @@ class TransactionsInAutocommit(Transactions):
     engine_options = {"isolation_level": "AUTOCOMMIT"}
 
 
-class TransactionsWithExplicitBegin(Transactions):
+class TransactionsThatBeginBeforeReading(Transactions):
+    """The application's transaction protects its reads, so it must hold the write lock during the provider's call."""
+
+    __test__ = False
+    test_a_slow_provider_blocks_no_writer = None
+
+    def test_a_transaction_protects_its_reads(self):
+        locks = []
+        self.meanwhile = lambda: locks.append(self.is_locked())
+        self.app.post("/repeatable/<how>")(once(repeatable=True)(self.together))
+        paths = ("/atomic/slow", "/repeatable/slow", "/slow")
+        self.assertEqual(([self.post(path).text for path in paths], locks), (["ordered"] * 3, [True] * 3))
+
+    def test_an_object_that_was_loaded_before_the_claim_is_current(self):
+        @self.app.before_request
+        def load_order():
+            g.order = self.db.session.get(self.Order, 1)
+            with closing(sqlite3.connect(self.db.engine.url.database)) as other, other:
+                other.execute("UPDATE 'order' SET what = 'spent'")
+
+        self.app.post("/loaded/early")(once(lambda: g.order.what))
+        with self.app.app_context():
+            with closing(sqlite3.connect(self.db.engine.url.database)) as other:
+                other.execute("PRAGMA journal_mode = WAL")
+            self.add()
+        self.assertEqual(self.post("/loaded/early").text, "spent")
+
+    def test_a_stream_holds_no_write_lock(self):
+        @self.app.post("/long/stream")
+        @once
+        def stream():
+            self.db.session.query(self.Order).all()
+            return stream_with_context(str(self.is_locked()) for _ in range(2))
+
+        self.assertEqual(self.post("/long/stream").text, "FalseFalse")
+
+
+class TransactionsWithExplicitBegin(TransactionsThatBeginBeforeReading):
     """The application sends BEGIN itself, as SQLAlchemy's documentation recommends for savepoints in SQLite."""
 
+    __test__ = True
     begin = "BEGIN"
 
     def setUp(self):
@@ -490,9 +555,10 @@ class TransactionsWithExplicitBegin(Transactions):
 
 
 @unittest.skipIf(sys.version_info < (3, 12), "sqlite3 has no autocommit attribute")
-class TransactionsWithoutDriverAutocommit(Transactions):
+class TransactionsWithoutDriverAutocommit(TransactionsThatBeginBeforeReading):
     """The driver has ``autocommit=False``, as SQLAlchemy's documentation recommends from Python 3.12."""
 
+    __test__ = True
     engine_options = {"connect_args": {"autocommit": False}}
 
 

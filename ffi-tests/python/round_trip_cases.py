@@ -15,11 +15,11 @@ ROUND_TRIPS = {
     "postgresql+psycopg": [(7, 1), (11, 4), (25, 4)],
     "postgresql+psycopg2": [(9, 2), (11, 4), (25, 4)],
     "postgresql+asyncpg": [(7, 1), (11, 4), (25, 4)],
-    "mysql+mysqldb": [(15, 4), (15, 4), (32, 4)],
-    "mysql+pymysql": [(15, 4), (15, 4), (32, 4)],
+    "mysql+mysqldb": [(13, 4), (15, 4), (32, 4)],
+    "mysql+pymysql": [(13, 4), (15, 4), (32, 4)],
 }
 # With MariaDB's snapshot isolation, a repeatable view can't complete its record in its own transaction.
-WITH_SNAPSHOT_ISOLATION = [(15, 4), (20, 4), (32, 4)]
+WITH_SNAPSHOT_ISOLATION = [(13, 4), (20, 4), (32, 4)]
 # Drivers prepare a statement during its first executions, and a few requests purge or renew, so the minimum counts.
 PAYMENTS = 10
 

@@ -9,12 +9,13 @@ import django
 import pytest
 from django_races import MODES, SAFE_OUTCOMES, matches
 from django_races.databases import DATABASES
-from django_races.differences import GAINED, LOST
+from django_races.differences import GAINED, LOST, RELOADED_USER
 
 from support import python
 
 QUICK_PATTERNS = [
     "sqlite deferred autocommit lazy conditional_update,lock_count,lock_option",
+    "sqlite deferred atomic-requests lazy,middleware plain_coin,lock_option",
     "postgresql rc autocommit lazy lock_coin,mutex_count,set_level",
     "postgresql rr autocommit required,token plain_coin,lock_table",
     "mysql rr,rr-snapshot autocommit required,token lock_count,plain_coin",
@@ -48,10 +49,11 @@ def compare(vendor, patterns):
     if vendor == "mysql" and not database.has_snapshot_isolation():
         pytest.skip("the server lacks innodb_snapshot_isolation")
     bare = run_site(vendor, *patterns)
-    protected = run_site("--onceflight", vendor, *patterns)
-    assert bare and bare.keys() == protected.keys()
-    assert safe_cells(bare) - safe_cells(protected) == listed_cells(bare, LOST), "the lost cells have changed"
-    assert safe_cells(protected) - safe_cells(bare) == listed_cells(bare, GAINED), "the gained cells have changed"
+    for style, lost, gained in ("plain", [], [RELOADED_USER]), ("atomic", LOST, GAINED):
+        protected = run_site("--onceflight", style, vendor, *patterns)
+        assert bare and bare.keys() == protected.keys()
+        assert safe_cells(bare) - safe_cells(protected) == listed_cells(bare, lost), f"{style} loses other cells"
+        assert safe_cells(protected) - safe_cells(bare) == listed_cells(bare, gained), f"{style} gains other cells"
 
 
 def run_site(*arguments):

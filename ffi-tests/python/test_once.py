@@ -311,7 +311,7 @@ class Lifecycle(Sqlite, unittest.TestCase):
         self.assertEqual(self.listed(), [], "the request may still be running")
         self.begin(key="k2").fail(ValueError())
         (found,) = self.listed()
-        self.assertEqual((found.request, found.key, found.has_committed), ("POST /pay, user 5", "k2", False))
+        self.assertEqual((found.request, found.key, found.has_committed), ("POST /pay, user 5", "k2", None))
         self.assertTrue(recovery.decide(self.records, self.file, found, False))
         self.assertEqual(self.listed(), [])
         self.assertIsNone(self.begin(key="k2").early_response)

@@ -4,7 +4,7 @@ A cell is one setup, such as ``mysql rr autocommit required lock_count``. Its fi
 isolation level (databases.py), the setting of ATOMIC_REQUESTS, the login, and the view (views.py). In a pattern, each
 word is ``*`` or a list with commas. This command prints the outcome of each matching cell:
 
-    python -m django_races [--onceflight] mysql 'mysql rc,rr * lazy lock_count'
+    python -m django_races [--onceflight plain|atomic] mysql 'mysql rc,rr * lazy lock_count'
 """
 
 MODES = ("autocommit", "atomic-requests")

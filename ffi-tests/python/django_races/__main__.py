@@ -12,14 +12,14 @@ from .databases import DATABASES
 from capi import PATIENCE
 
 
-def configure(engine, database_settings, has_onceflight):
+def configure(engine, database_settings, once_style):
     apps = ["django.contrib.auth", "django.contrib.contenttypes", "django.contrib.sessions", "rest_framework.authtoken"]
     middleware = [
         "django.contrib.sessions.middleware.SessionMiddleware",
         "django.contrib.auth.middleware.AuthenticationMiddleware",
         "django_races.urls.race_middleware",
     ]
-    if has_onceflight:
+    if once_style is not None:
         apps.append("onceflight.django")
         middleware.append("onceflight.django.IdempotencyMiddleware")
     settings.configure(
@@ -32,6 +32,7 @@ def configure(engine, database_settings, has_onceflight):
         # Creating the tables directly is faster than running their migrations.
         MIGRATION_MODULES=dict.fromkeys(["auth", "contenttypes", "sessions", "authtoken"]),
         ONCEFLIGHT={"WAIT": PATIENCE},
+        ONCE_STYLE=once_style,
         REST_FRAMEWORK={"DEFAULT_AUTHENTICATION_CLASSES": ["rest_framework.authentication.TokenAuthentication"]},
         ROOT_URLCONF="django_races.urls",
         SECRET_KEY="of a test",
@@ -41,7 +42,7 @@ def configure(engine, database_settings, has_onceflight):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--onceflight", action="store_true", help="add the middleware and @once")
+    parser.add_argument("--onceflight", choices=["plain", "atomic"], help="add the middleware and this @once")
     parser.add_argument("vendor", choices=DATABASES)
     parser.add_argument("patterns", nargs="+")
     options = parser.parse_args()

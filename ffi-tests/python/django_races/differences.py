@@ -1,4 +1,7 @@
-"""The cells whose safety depends on onceflight. A new lost cell needs a row in the upgrade guide."""
+"""The cells whose safety depends on onceflight. A new lost cell needs a row in the upgrade guide.
+
+A plain ``@once`` loses no cell.
+"""
 
 from typing import List, NamedTuple
 
@@ -11,21 +14,9 @@ class Cause(NamedTuple):
 
 LOST = [
     Cause(
-        "SQLite's transaction begins with the first write, so it doesn't protect earlier reads.",
-        "docs/appendix/once.md#sqlite",
-        [
-            "sqlite deferred * * locked_counter,atomic_count,lock_count,user_lock_count,query_lock_count",
-            "sqlite deferred autocommit lazy atomic_coin,lock_coin",
-            "sqlite deferred atomic-requests * mutex_count,plain_lock_count",
-            "sqlite deferred atomic-requests lazy,required,token atomic_coin,lock_coin,mutex_coin",
-            "sqlite deferred atomic-requests lazy,required,token plain_coin,plain_lock_coin",
-        ],
-    ),
-    Cause(
         "The view releases its own lock before its rows commit.",
         "docs/reference/once.md#transactions",
         [
-            "sqlite deferred autocommit * mutex_count",
             "sqlite * autocommit lazy mutex_coin",
             "postgresql rc,rr autocommit * mutex_count",
             "postgresql rc autocommit lazy mutex_coin",
@@ -58,9 +49,16 @@ LOST = [
         ["postgresql rc,rr autocommit * set_level"],
     ),
 ]
-"""These cells are safe only without onceflight."""
+"""These cells are safe without onceflight, but not with ``atomic=True``."""
+
+RELOADED_USER = Cause(
+    "A user that a middleware has loaded is reloaded once the lock is held.",
+    "docs/reference/once.md#locks-and-an-outdated-requestuser",
+    ["* * * middleware lock_option"],
+)
 
 GAINED = [
+    RELOADED_USER,
     Cause(
         "The transaction of @once holds a row lock that the view takes outside a block.",
         "docs/reference/once.md#transactions",
@@ -83,4 +81,4 @@ GAINED = [
         ],
     ),
 ]
-"""These cells are safe only with onceflight. Applications may rely on that, so none may be removed."""
+"""These cells are safe only with ``atomic=True``. Applications may rely on that, so none may be removed."""

@@ -1,6 +1,7 @@
 """Serves each view with each login, at /LOGIN/VIEW."""
 
 from django.apps import apps
+from django.conf import settings
 from django.contrib.auth.decorators import login_required
 from django.db import connection
 from django.http import HttpResponse
@@ -37,7 +38,8 @@ def route(login, view_name):
     if HAS_ONCEFLIGHT:
         from onceflight.django import once
 
-        view = once(lock="{request.race.name}" if view_name == "lock_option" else None)(view)
+        lock = "{request.race.name}" if view_name == "lock_option" else None
+        view = once(lock=lock, atomic=True if settings.ONCE_STYLE == "atomic" else None)(view)
     if login == "required":
         view = login_required(view)
     return path(f"{login}/{view_name}", view)

@@ -120,7 +120,7 @@ def mutex_coin(request):
         return sell_for_coin(request)
 
 
-# The plain views rely on the transaction of `@once` or ATOMIC_REQUESTS.
+# The plain views rely on the transaction of `atomic=True` or ATOMIC_REQUESTS.
 
 
 @view

@@ -52,6 +52,11 @@ class Policy:
         return bool(self.repeatable or self.only_database)
 
     @property
+    def defers_commits(self) -> bool:
+        """Whether the view's rows commit together with its response."""
+        return bool(self.atomic or self.is_repeatable)
+
+    @property
     def requirement(self) -> int:
         return REQUIRED if self.requires_key and self.lock is None else OPTIONAL
 

@@ -29,8 +29,10 @@ class UnknownOutcome(_OutcomeFields):
 
     key: str = ""
     """The client's key, or the view's ``lock=`` or ``key=``, such as ``order 7``."""
-    has_committed: bool = False
-    """Whether the view has committed anything to your database."""
+    has_committed: Optional[bool] = None
+    """True if the view is known to have committed something to your database, and otherwise None. A crash can hide a
+    commit, so None doesn't mean that nothing happened.
+    """
     is_lock: bool = False
     """Whether ``key`` is a ``lock=``."""
     client_key: str = ""
@@ -70,7 +72,8 @@ def _to_outcome(scope: bytes, lead: Values) -> UnknownOutcome:
         # The name consists of 32 hexadecimal digits that identify the caller's scope, the client key, "@" and the host.
         key = name[32:].rpartition("@")[0] or name[32:]
     outcome = UnknownOutcome(request, datetime.fromtimestamp(lead["since"], timezone.utc), lead["epoch"])
-    outcome.key, outcome.has_committed = key, bool(lead["has_committed"])
+    outcome.key = key
+    outcome.has_committed = True if lead["has_committed"] else None
     outcome.is_lock, outcome.client_key = scope == LOCKS, key if scope == REQUESTS else ""
     return outcome
 
@@ -87,6 +90,8 @@ def decide(
     Releasing a finished key requires ``even_if_finished``, because a late webhook about a declined card would otherwise
     reopen an order that a second card has paid.
     """
+    if happened is None:
+        raise InvalidArgument("happened=None decides nothing: ask your payment provider, and pass True or False")
     if even_if_finished and (happened or not isinstance(outcome, str)):
         raise InvalidArgument("even_if_finished releases a key: pass the key as a string, with happened=False")
     if isinstance(outcome, str):

@@ -39,6 +39,7 @@ def once(
     lock: Key = None,
     repeatable: bool = False,
     key: Key = None,
+    atomic: Optional[bool] = None,
     only_database: bool = False,
     name: Optional[str] = None,
 ) -> Callable[[View], View]: ...
@@ -48,6 +49,7 @@ def once(
     lock: Key = None,
     repeatable: bool = False,
     key: Key = None,
+    atomic: Optional[bool] = None,
     only_database: bool = False,
     name: Optional[str] = None,
 ) -> Any:
@@ -68,6 +70,10 @@ def once(
 
     ``only_database=True``: like ``repeatable``, for a view that changes nothing outside the database.
 
+    ``atomic=True``: the view runs in one transaction, which commits together with the response, and which an exception
+    rolls back. Both options above imply it. Otherwise the view keeps its own transactions, and ``NothingHappened``
+    blocks the key once a row has committed. With ``atomic=False``, it releases the key and the rows stay.
+
     ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever. Even a redirect
     to another form is stored, and the view then never runs again for that value, so prefer ``lock``. The key includes
     the view's name, which ``name`` overrides.
@@ -75,7 +81,7 @@ def once(
     Put access checks such as ``login_required`` above ``@once``, where they also run before a replay. Put ``api_view``
     below it. In a class, decorate the method, as in ``@method_decorator(once, name="post")``.
     """
-    policy = Policy(key, only_database=only_database, name=name, lock=lock, repeatable=repeatable)
+    policy = Policy(key, atomic, only_database=only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorate(view: Callable[..., Any]) -> Callable[..., Any]:
         def checked_request(arguments: Any) -> Any:

@@ -1,9 +1,13 @@
-"""Runs one Django view. With ``@once``, its writes and its response commit atomically."""
+"""Runs one Django view.
+
+An atomic or repeatable view runs in a transaction that commits together with its response. Any other view keeps its own
+transactions, including that of ATOMIC_REQUESTS, and they carry no mark.
+"""
 
 from __future__ import annotations
 
-from contextlib import contextmanager
-from typing import Any, Dict, Iterator, Optional, Tuple
+from contextlib import ExitStack, contextmanager
+from typing import Iterator, Optional
 
 from django.db import DatabaseError, connections, transaction
 from django.http import HttpRequest
@@ -17,45 +21,55 @@ from . import streams
 from .conf import database
 from .database import DjangoDatabase, records
 from .isolation import read_defeats_locks
-from .late_begin import LateBegin
+from .late_begin import LateBegin, begin_with_lock
+from .patches import wrapped
+from .reload import reload_users
 from .users import unload_session_user, user_id_of
-
-WRITES = ("INSERT", "UPDATE", "DELETE")
-SESSIONS = "django_session"
-"""Django's session table. A write to it doesn't show that the view has done its work."""
+from .writes import WriteTracker
 
 
 class DjangoWork(Work):
+    transaction: Optional[ViewTransaction]
     relay: Optional[streams.Relay] = None
     has_reached_view = False
     """Whether the request has passed the decorators above ``@once``."""
+    is_non_atomic = False
+    """Whether the view has ``non_atomic_requests``."""
 
-    def start(self, *, uses_transaction: bool) -> None:
-        """Waits for the lead. Afterwards the view may run, unless ``early_response`` is set."""
+    def start(self, *, request: HttpRequest, view_loads_user: bool) -> None:
+        """Waits for the lead. Afterwards the view may run, unless ``early_response`` is set.
+
+        With ``view_loads_user``, the view loads the session's user again, within its transaction and lock.
+        """
         self.wait_for_lead()
-        if self.early_response is None:
-            self.transaction = view = ViewTransaction(self)
-            try:
-                view.start(uses_transaction)
-            except BaseException as error:
-                self.fail(error)
-                raise
-            self.enter()
-
-    def unload_user(self, request: HttpRequest) -> None:
-        """Lets the view load the session's user again, within its transaction and lock."""
-        assert isinstance(self.transaction, ViewTransaction), "only a request that runs its view has a transaction"
-        unload_session_user(request, self.transaction.without_snapshot)
+        if self.early_response is not None:
+            return
+        self.transaction = view = ViewTransaction(self)
+        try:
+            if view_loads_user:
+                unload_session_user(request, view.without_snapshot)
+            # This query precedes the view's transaction, where it would start the snapshot.
+            if self.request.lock is not None:
+                reload_users(request)
+            view.start()
+        except BaseException as error:
+            self.fail(error)
+            raise
+        self.enter()
 
     def reach_view(self, request: HttpRequest) -> None:
         """Records that the request has passed the decorators above ``@once``, which may have set its user."""
         # A replay ends at the outermost of several wrappers, so only the user at that wrapper can be compared.
         if not self.has_reached_view and self.request.initial_digest is not None:
             self.request.reader.user = user_id_of(getattr(request, "user", None)) or ""
+        # The decorators run for each retry anyway, so their writes are no reason to keep the view from running again.
+        if not self.has_reached_view and self.transaction is not None:
+            self.transaction.forget_writes()
         self.has_reached_view = True
 
     def finish(self, response: HttpResponseBase) -> None:
         """Commits the transaction and settles the record. Raises LeaseLost if another request has taken over."""
+        self._note_final_rows()
         headers = [*response.items(), *(("Set-Cookie", cookie.OutputString()) for cookie in response.cookies.values())]
         captured = Answer(response.status_code, headers, b"" if response.streaming else response.content)
         verdict = self.set_response(captured, is_complete=not response.streaming, flags=HAS_BEGUN * response.streaming)
@@ -68,43 +82,66 @@ class DjangoWork(Work):
         if verdict.keep_header:
             response.headers["Onceflight-Keep"] = verdict.keep_header
 
+    def fail(self, error: BaseException) -> None:
+        self._note_final_rows()
+        super().fail(error)
+
+    def _note_final_rows(self) -> None:
+        """The view's own transactions have ended by now, so the writes that remain have committed."""
+        if self.policy.defers_commits or self.transaction is None or not self.transaction.has_written:
+            return
+        self.note_commit()
+        if self.policy.requires_key and self.policy.atomic is None and not self.is_non_atomic:
+            self.note_binding_rows()
+
     def _classify(self) -> Verdict:
-        """Releases the key if a decorator has rejected the request, whatever the status of that rejection."""
-        return super()._classify() if self.has_reached_view or self.policy is DEFAULT_POLICY else RELEASED
+        """Releases the key if the view never ran, whatever the status with which a decorator has rejected it."""
+        has_failed_to_begin = self.transaction is not None and self.transaction.has_failed_to_begin
+        may_have_run = self.has_reached_view or self.policy is DEFAULT_POLICY and not has_failed_to_begin
+        return super()._classify() if may_have_run else RELEASED
 
 
 class ViewTransaction:
     """Implements the `Transaction` protocol of a `Work` on the request's own connection."""
 
-    has_written = False
-    """Whether the view has made a write that wasn't rolled back to a savepoint."""
-
     def __init__(self, work: DjangoWork) -> None:
         self._work = work
+        self._connection = connection = connections[database()]
+        self._is_atomic_request = connection.settings_dict["ATOMIC_REQUESTS"] and not work.is_non_atomic
+        self._writes = WriteTracker(connection, is_atomic_request=self._is_atomic_request)
         self._atomic: Optional[transaction.Atomic] = None
-        self._savepoints: Dict[str, bool] = {}  # This maps each savepoint to ``has_written`` at that point.
-        self._wrappers: Tuple[Any, ...] = ()
-        # Whether the `atomic` block of ATOMIC_REQUESTS, which is nested in this transaction, was rolled back.
-        self._inner_block_rolled_back = False
-        self._has_statements = False
+        self._patches = ExitStack()
 
-    def start(self, uses_transaction: bool) -> None:
-        connection = connections[database()]
-        begins_late = uses_transaction and connection.vendor == "sqlite" and not connection.in_atomic_block
-        if begins_late:
-            self._wrap(LateBegin())
-        if uses_transaction:
+    def start(self) -> None:
+        connection = self._connection
+        defers_commits = self._work.policy.defers_commits
+        # The tracker comes first, so that it sees the statements that `LateBegin` withholds.
+        self._patches.enter_context(self._writes.installed())
+        if connection.vendor == "sqlite" and not connection.in_atomic_block:
+            self._patches.enter_context(wrapped(connection, begin_with_lock))
+            # With ATOMIC_REQUESTS, the whole view needs the lock. It is taken now, while a timeout releases the key.
+            if defers_commits and not self._is_atomic_request:
+                self._patches.enter_context(wrapped(connection, LateBegin()))
+        if defers_commits:
             atomic = transaction.atomic(using=database())
             atomic.__enter__()
             self._atomic = atomic
-        if not begins_late:
-            self._wrap()
+            self._writes.note_enclosing_block()
+
+    @property
+    def has_written(self) -> bool:
+        return self._writes.has_written
+
+    @property
+    def has_failed_to_begin(self) -> bool:
+        return self._writes.has_failed_to_begin
 
     @property
     def is_rolled_back(self) -> bool:
-        return self._atomic is not None and (
-            self._inner_block_rolled_back or transaction.get_rollback(using=database())
-        )
+        return self._writes.is_request_rolled_back or self._atomic is not None and self._connection.get_rollback()
+
+    def forget_writes(self) -> None:
+        self._writes.forget_writes()
 
     @contextmanager
     def without_snapshot(self) -> Iterator[None]:
@@ -114,8 +151,8 @@ class ViewTransaction:
         The savepoint is omitted after any statement, which may have raised the isolation level or used an engine
         without savepoints.
         """
-        connection = connections[database()]
-        if self._atomic is None or self._has_statements or not read_defeats_locks(connection):
+        connection = self._connection
+        if self._atomic is None or self._writes.has_statements or not read_defeats_locks(connection):
             yield
             return
         savepoint = connection.savepoint()
@@ -138,8 +175,7 @@ class ViewTransaction:
             atomic, self._atomic = self._atomic, None
             atomic.__exit__(None, None, None)
         finally:
-            installed = connections[database()].execute_wrappers
-            installed[:] = [wrapper for wrapper in installed if wrapper not in self._wrappers]
+            self._patches.close()
 
     def _roll_back(self, error: BaseException) -> None:
         atomic, self._atomic = self._atomic, None
@@ -150,25 +186,3 @@ class ViewTransaction:
             DjangoDatabase.log.exception(
                 "%s: the connection failed, so the view's writes are rolled back", self._work.request.note
             )
-
-    def _wrap(self, *wrappers: Any) -> None:
-        """Installs ``_track_writes`` so that it sees each of the view's statements before ``wrappers`` do."""
-        self._wrappers = (self._track_writes, *wrappers)
-        connections[database()].execute_wrappers.extend(self._wrappers)
-
-    def _track_writes(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
-        self._has_statements = True
-        text = sql if isinstance(sql, str) else ""  # Drivers also accept their own query types.
-        if text.startswith("SAVEPOINT "):
-            self._savepoints[text.split()[-1]] = self.has_written
-        elif text.startswith("ROLLBACK TO SAVEPOINT "):
-            savepoint = text.split()[-1]
-            self.has_written = self._savepoints.get(savepoint, False)
-            # ATOMIC_REQUESTS puts the first savepoint around the whole view.
-            is_atomic = context["connection"].settings_dict["ATOMIC_REQUESTS"]
-            self._inner_block_rolled_back = (
-                self._inner_block_rolled_back or is_atomic and savepoint == next(iter(self._savepoints), "")
-            )
-        elif text.lstrip()[:6].upper() in WRITES and SESSIONS not in text:
-            self.has_written = True
-        return execute(sql, params, many, context)

@@ -23,11 +23,10 @@
 //!
 //! | first matching rule | the request |
 //! |-|-|
-//! | a 200 shows a form with errors; or the view reports an error, and hasn't written | wasn't executed |
+//! | the view hasn't written, and reports an error or shows a form with errors in a 200 | wasn't executed |
 //! | the view has raised an exception | may have been executed |
 //! | the body is truncated, with `at_most_once` | may have been executed |
 //! | an event stream or the body of an RPC response is truncated, without `Executed` or `Onceflight-Keep` | may have been executed |
-//! | the view reports an error, and has written | was executed, and its response is stored for [`SHORT_TTL`] |
 //!
 //! Finally, if the request may have been executed and its view changes nothing but the database,
 //! the view's transaction is rolled back. The request then counts as not executed.
@@ -43,12 +42,6 @@ use crate::error::{Error, ErrorKind};
 use crate::http::call::HttpCall;
 use crate::http::headers::{KEEP, NO, is_grpc};
 use crate::http::rules::{Keep, Rules};
-
-/// The TTL of the response if a view has written to its database and reports an error. The view may
-/// have recorded a declined card, or failed to send an email after the payment. This TTL is long
-/// enough to keep a double click from paying twice, and short enough to let the user try another
-/// card.
-const SHORT_TTL: Duration = Duration::from_secs(10);
 
 /// The classification of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,14 +159,13 @@ impl AppResponse<'_> {
                 && (is_event_stream(kind) || is_grpc(kind) || self.call() != HttpCall::Plain)
         };
         let is_broken = matches!(self.content, Content::Broken);
-        if shows_errors || signals.reports_error && !signals.has_written {
+        // After a write, the error may concern another form, or an email that followed a payment.
+        if (shows_errors || signals.reports_error) && !signals.has_written {
             Keep::NothingHappened.into()
         } else if signals.has_failed
             || is_broken && (self.on_doubt.at_most_once || outcome_is_at_end())
         {
             Keep::MayHaveHappened.into()
-        } else if signals.reports_error {
-            Verdict { ttl: Some(SHORT_TTL), ..success }
         } else {
             success
         }
@@ -305,11 +297,8 @@ mod tests {
             (303, errors, Stored.into()),
             (500, errors, Maybe.into()),
             (302, message, Free.into()),
-            (
-                302,
-                ViewSignals { has_written: true, ..message },
-                Verdict { ttl: Some(SHORT_TTL), ..Stored.into() },
-            ),
+            (302, ViewSignals { has_written: true, ..message }, Stored.into()),
+            (200, ViewSignals { has_written: true, ..errors }, Stored.into()),
             (200, failed, Maybe.into()),
             (404, failed, Free.into()),
             (200, ViewSignals { only_database: true, ..failed }, undone),

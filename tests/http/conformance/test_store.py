@@ -27,10 +27,7 @@ class Store(Case):
                 first = self.later(self.post, at=server)
                 self.origin.wait_for(self.path, 1)
                 down.enter_context(self.store.down())
-            if self.differs(Difference.COMMITS_WITH_RESPONSE):
-                self.told(first.result(), 500)
-            else:
-                self.told(first.result(), body=b"execution 1")
+            self.told(first.result(), body=b"execution 1")
         # A view settles its key in the background, which may take longer than a retry waits.
         again = self.outcome(at=server)
         if again.status == 409:

@@ -213,7 +213,7 @@ class Checks:
             outcomes = unknown_outcomes(session)
             has_marks = isinstance(self, MarkChecks)
             self.assertEqual(
-                {outcome.request: outcome.has_committed for outcome in outcomes},
+                {outcome.request: bool(outcome.has_committed) for outcome in outcomes},
                 {"POST /committed, user ada": has_marks, "POST /uncommitted, user ada": False},
             )
             for outcome in outcomes:

@@ -7,9 +7,11 @@ from contextlib import closing
 from typing import Any, Optional
 
 from sqlalchemy import Connection
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.util import await_only
 
 SQLITE_LOCK_ERRORS = (5, 6)  # SQLITE_BUSY, SQLITE_LOCKED
+EMPTY_WRITE = "DELETE FROM onceflight_records WHERE 0"
 
 
 def is_autocommit(connection: Connection) -> bool:
@@ -56,6 +58,15 @@ def unwrap_aiosqlite(driver: Any) -> Any:
 def _sqlite_driver(connection: Connection) -> Any:
     is_open = connection.dialect.name == "sqlite" and not connection.closed and not connection.invalidated
     return connection.connection.driver_connection if is_open else None
+
+
+def take_write_lock(connection: Connection) -> None:
+    """Waits for SQLite's write lock within the open transaction, which must not have read anything."""
+    driver_error = connection.dialect.loaded_dbapi.Error
+    try:
+        execute_raw(connection, EMPTY_WRITE)
+    except driver_error as error:
+        raise DBAPIError.instance(EMPTY_WRITE, None, error, driver_error) from error
 
 
 def has_write_lock(connection: Connection) -> bool:

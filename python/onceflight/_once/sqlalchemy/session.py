@@ -8,9 +8,12 @@ For a view that adds a payment, calls ``commit()`` and returns:
 | Step | With plain ``@once`` | With ``atomic=True``, or repeatable |
 |-|-|-|
 | the INSERT | ``_after_execute`` records the write | the same |
-| ``commit()`` | ``_mark`` adds the mark, and the rows are binding | ``DeferredCommits`` turns it into a savepoint |
+| ``commit()`` | ``_mark`` adds the mark (1), and the rows are binding | ``DeferredCommits`` turns it into a savepoint |
 | the response | ``Work`` receives it | the same |
 | ``end`` | nothing is left to commit | the real commit, in which ``_mark`` adds a mark with the response |
+
+(1) On MySQL, the mark could deadlock with a backup's table locks, and the server would roll back the view's record of a
+charge. Such a commit has no mark there. It needs none, because a crash blocks the key anyway.
 
 Flask calls ``end`` after its teardown. In Starlette, a dependency may commit after the endpoint has returned, so that
 adapter checks ``awaits_commit`` first.
@@ -25,6 +28,7 @@ from sqlalchemy import Connection, GenerativeSelect, event
 from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 from sqlalchemy.sql.expression import ReleaseSavepointClause, RollbackToSavepointClause, SavepointClause
 
+from ..records import MYSQL
 from ..work import Work
 from .commit_snapshot import Namespace
 from .database import SqlalchemyDatabase, records_on
@@ -64,7 +68,7 @@ class ViewSession:
     def __init__(
         self, work: Work, database: SqlalchemyDatabase, session: Session, listener_scope: Scope, namespace: Namespace
     ) -> None:
-        defers = bool(work.policy.atomic or work.policy.is_repeatable)
+        defers = work.policy.defers_commits
         self._work, self._database, self._session, self._defers = work, database, session, defers
         transaction = session.get_transaction()
         # If a dependency has opened ``with session.begin()``, its commit comes after the response anyway, so nothing
@@ -84,6 +88,7 @@ class ViewSession:
         self._committed: Optional[Changes] = None  # This is the maximum over all commits, or None before the first.
         self.last_commit: Optional[LastCommit] = None
         self._is_marked = False
+        self._has_view_returned = False
 
     def start(self) -> None:
         session = self._session
@@ -145,12 +150,31 @@ class ViewSession:
         """Whether the view has commits that can still be rolled back."""
         return self._deferred is not None and self._deferred.has_commits
 
+    @property
+    def has_added_lock(self) -> bool:
+        """Whether the transaction holds SQLite's write lock although the application has only sent BEGIN."""
+        return self._connection is not None and self._late_begin is not None and self._late_begin.has_added_lock
+
+    def note_return(self) -> bool:
+        """Records that the view has returned. Returns whether ``release_added_lock`` has anything to do."""
+        self._has_view_returned = True
+        has_savepoint = innermost_savepoint(self._session) is not None
+        has_writes = self._changes or self._has_changed_rows or self.has_uncommitted_writes
+        return self.has_added_lock and not has_savepoint and not has_writes
+
+    def release_added_lock(self) -> None:
+        """Keeps a view that has only read from blocking all writers during its stream or its background tasks."""
+        assert self._late_begin is not None, "only `LateBegin` adds a lock"
+        self._database.call(self._late_begin.unlock)
+
     def make_next_commit_final(self) -> None:
         """Lets the next commit reach the database, because the response is known."""
         if self._deferred is not None:
             self._deferred.next_commit_is_final = True
 
     def end(self, *, rolls_back: bool, is_streaming: bool = False) -> None:
+        if self.note_return() and is_streaming:
+            self.release_added_lock()
         self._database.call(lambda: self._end(rolls_back, is_streaming))
 
     def _end(self, rolls_back: bool, is_streaming: bool) -> None:
@@ -182,13 +206,26 @@ class ViewSession:
                 self._rows_changed = rows_changed(connection)
             policy = self._work.policy
             may_call_provider = policy.requires_key and policy.atomic is not False and not policy.only_database
-            if is_new and may_call_provider and policy.repeatable:
-                _begin_on_sqlite(connection)
-            if is_new and may_call_provider and self._database.file:
-                self._late_begin = late_begin = LateBegin(connection)
-                self._listen(connection, "after_cursor_execute", late_begin.after_execute)
-                self._listen(connection, "commit", late_begin.stop_restarting)
-                self._listen(connection, "rollback", late_begin.stop_restarting)
+            if is_new and may_call_provider:
+                self._plan_write_lock(connection)
+
+    def _plan_write_lock(self, connection: Connection) -> None:
+        has_application_begun = in_sqlite_transaction(connection)
+        if self._work.policy.repeatable:
+            _begin_on_sqlite(connection)
+        self._late_begin = None
+        if not self._database.file or has_application_begun and self._has_view_returned:
+            return
+        self._late_begin = late_begin = LateBegin(connection, self._is_applications_savepoint)
+        self._listen(connection, "after_cursor_execute", late_begin.after_execute)
+        self._listen(connection, "commit", late_begin.stop_restarting)
+        self._listen(connection, "rollback", late_begin.stop_restarting)
+        if has_application_begun:
+            late_begin.lock()
+
+    def _is_applications_savepoint(self) -> bool:
+        """`DeferredCommits` hides its own savepoints from the session's method."""
+        return not self.has_deferred_commits or self._session.in_nested_transaction()
 
     def _after_execute(self, connection: Connection, cursor: Any, sql: str, values: Any, context: Any, *_: Any) -> None:
         """Tracks writes. Textual SQL that returns rows counts only as ``MAYBE``, so the response doesn't wait for a
@@ -216,13 +253,16 @@ class ViewSession:
         connection = self._connection
         is_deferred = self._defers and connection is not None and not is_autocommit(connection)
         is_last = self.last_commit is not None and connection is not None
-        if self._changes or self._has_changed_rows or is_deferred or is_last:
+        may_mark = self._defers or self._database.dialect not in MYSQL
+        if may_mark and (self._changes or self._has_changed_rows or is_deferred or is_last):
             self._is_marked = True
             self._work.mark(records_on(self._connect()))
 
     def _after_commit(self, session: Session) -> None:
         if innermost_savepoint(session) is not None:
             return
+        if self._changes and not self._defers:
+            self._work.note_commit()
         # Only a view with ``atomic=False`` expects its rows to survive NothingHappened.
         if self._changes is Changes.WRITTEN and not self._defers and self._work.policy.atomic is None:
             self._work.note_binding_rows()

@@ -1,0 +1,213 @@
+"""Tests of a view's own transactions, errors after a write, and users under a lock. django_cases.py runs them."""
+
+from contextlib import suppress
+from functools import wraps
+from unittest import mock
+
+import django_views
+import once_cases
+from django.conf import settings
+from django.contrib import messages
+from django.contrib.auth.models import User
+from django.core.exceptions import ImproperlyConfigured
+from django.db import IntegrityError, connection, transaction
+from django.shortcuts import render
+from django.template.response import TemplateResponse
+from django.test import Client
+from shop.models import Order
+
+from onceflight import InvalidArgument, NothingHappened
+from onceflight._once.records import Records
+from onceflight.django import decide, once, unknown_outcomes
+
+
+def atomic_requests():
+    return mock.patch.dict(connection.settings_dict, ATOMIC_REQUESTS=True)
+
+
+class OwnTransactions(once_cases.Views):
+    def statuses(self, view, **policy):
+        path = self.serve(view, **policy)
+        return [self.pay(path).status for _ in range(2)]
+
+    def test_a_committed_order_survives_a_failed_email(self):
+        def view(what):
+            with transaction.atomic(durable=True):
+                self.add(what)
+            raise ConnectionRefusedError
+
+        self.assertEqual((self.statuses(view), len(self.orders())), ([500, 409], 1))
+        self.assertEqual([outcome.has_committed for outcome in unknown_outcomes()], [True])
+
+    def test_an_atomic_request_commits_before_its_template_fails(self):
+        def view(what):
+            self.add(what)
+            return TemplateResponse(self.request, "missing.html")
+
+        with atomic_requests():
+            self.assertEqual((self.statuses(view), len(self.orders())), ([500, 409], 1))
+
+    def test_an_atomic_request_that_is_rolled_back_stores_no_response(self):
+        def view(what):
+            response = self.order(what)
+            transaction.set_rollback(True)
+            return response
+
+        with atomic_requests():
+            self.assertEqual((self.statuses(view), len(self.orders())), ([200, 409], 0))
+
+    def test_no_statement_is_added_to_the_transaction_of_an_atomic_request(self):
+        """On MySQL, one on the records could deadlock with the table locks of a backup."""
+
+        def note_statement(execute, sql, *arguments):
+            if connection.in_atomic_block:
+                statements.append(sql)
+            return execute(sql, *arguments)
+
+        statements = []
+        with atomic_requests(), connection.execute_wrapper(note_statement):
+            self.assertEqual(self.statuses(self.order, lock="order {number}"), [200, 200])
+        self.assertEqual([sql.split()[0] for sql in statements], ["INSERT"])
+
+    def test_nothing_happened_blocks_the_key_only_if_a_row_has_committed(self):
+        def roll_back():
+            with suppress(LookupError), transaction.atomic():
+                self.add("undone")
+                raise LookupError
+
+        def commit_and_roll_back():
+            self.add("tea")
+            roll_back()
+
+        def change_no_row():
+            Order.objects.filter(books=0).update(books=1)
+
+        def fail_to_insert():
+            with suppress(IntegrityError):
+                User.objects.create(username="ada")
+
+        def view_with(step):
+            def view(what):
+                step()
+                raise NothingHappened
+
+            return view
+
+        User.objects.create(username="ada")
+        for step in roll_back, transaction.atomic(roll_back), change_no_row, fail_to_insert:
+            with self.subTest(step.__name__):
+                self.assertEqual(self.statuses(view_with(step)), [503, 503])
+        for step in commit_and_roll_back, transaction.atomic(commit_and_roll_back):
+            self.assertEqual(self.statuses(view_with(step)), [503, 409])
+            self.assertEqual(self.statuses(view_with(step), atomic=False), [503, 503])
+
+    def test_the_write_of_a_decorator_does_not_block_the_key(self):
+        @once
+        def view(request, number):
+            raise NothingHappened
+
+        path = self.route(wraps(view)(lambda request, number: self.add("audit") or view(request, number)))
+        self.assertEqual([self.pay(path).status for _ in range(2)], [503, 503])
+
+    def test_an_unknown_commit_is_no_decision(self):
+        self.statuses(lambda what: 1 / 0)
+        (outcome,) = unknown_outcomes()
+        with self.assertRaisesRegex(InvalidArgument, "pass True or False"):
+            decide(outcome, happened=outcome.has_committed)
+        self.assertEqual(unknown_outcomes(), [outcome])
+
+    def test_contradictory_options_are_an_error(self):
+        self.client = Client()
+        for view in (
+            once(atomic=True)(transaction.non_atomic_requests(lambda request, number: None)),
+            once(atomic=False, repeatable=True)(lambda request, number: None),
+        ):
+            with self.assertRaisesRegex(ImproperlyConfigured, "needs a transaction"):
+                self.pay(self.route(view))
+
+
+class ErrorsAfterWrites(once_cases.Views):
+    def shows_another_form(self, what):
+        self.add(what)
+        form = django_views.OrderForm({})
+        self.assertFalse(form.is_valid())
+        return render(self.request, "choose.html", {"form": form})
+
+    def reports_an_error(self, what):
+        self.add(what)
+        messages.error(self.request, "the mail couldn't be sent")
+        return self.redirect("/done/")
+
+    def ttls(self, **policy):
+        """Sends a request twice to each view. Returns for how long their responses are stored."""
+        found = []
+        self.client.get("/form/")  # This starts the guest's session.
+        for view in self.shows_another_form, self.reports_an_error:
+            self.charged.clear()
+            path = self.serve(view, **policy)
+            with mock.patch.object(Records, "settle", autospec=True, side_effect=Records.settle) as settle:
+                self.pay(path)
+            _, _, verdict, default_ttl = settle.call_args.args
+            found.append(verdict.ttl or default_ttl)
+            self.assertIn("Idempotent-Replayed", self.pay(path).headers)
+            self.assertEqual(self.charged, ["tea"])
+        return found
+
+    def test_a_client_key_keeps_its_response(self):
+        for policy in {}, {"repeatable": True}, {"lock": "order {number}"}:
+            with self.subTest(**policy):
+                self.assertEqual(self.ttls(**policy), [once_cases.OPTIONS["keep_for"]] * 2)
+
+    def test_a_route_key_accepts_a_corrected_form_after_ten_seconds(self):
+        self.assertEqual(self.ttls(key=lambda request, number: request.path), [10, 10])
+
+
+def early_middleware(get_response):
+    def middleware(request):
+        early_middleware.prepare(request)
+        User.objects.update(last_name="spent")  # The previous holder of the lock does this.
+        return get_response(request)
+
+    return middleware
+
+
+class UsersUnderLocks(once_cases.Views):
+    def seen_by_view(self, prepare, *, is_async=False):
+        """Returns the view's user after a middleware has called ``prepare(request)``."""
+
+        def view(request, number):
+            users.append(request.user)
+            return self.respond("", 200)
+
+        async def async_view(request, number):
+            return view(request, number)
+
+        users = []
+        early_middleware.prepare = prepare
+        *outer, ours = settings.MIDDLEWARE
+        with self.settings(MIDDLEWARE=[*outer, f"{__name__}.early_middleware", ours]):
+            self.client = Client()
+            self.client.force_login(User.objects.create(username="ada", last_name="unspent", is_staff=True))
+            self.pay(self.route(once(lock="wallet")(async_view if is_async else view)))
+        return users[0]
+
+    def test_a_sessions_user_is_reloaded(self):
+        self.assertEqual(self.seen_by_view(lambda request: request.user.pk).last_name, "spent")
+
+    def test_the_user_of_an_async_view_is_reloaded(self):
+        self.assertEqual(self.seen_by_view(lambda request: request.user.pk, is_async=True).last_name, "spent")
+
+    def test_the_user_of_a_custom_login_is_reloaded(self):
+        def log_in(request):
+            request.user = User.objects.get()
+
+        self.assertEqual(self.seen_by_view(log_in).last_name, "spent")
+
+    def test_only_unsaved_changes_are_kept(self):
+        def change_user(request):
+            request.user.is_staff = False
+            request.user.last_name = "topped up"
+            request.user.save(update_fields=["last_name"])
+
+        user = self.seen_by_view(change_user)
+        self.assertEqual((user.is_staff, user.last_name), (False, "spent"))

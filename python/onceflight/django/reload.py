@@ -1,0 +1,77 @@
+"""Reloads a user that was loaded before its request acquired a lock, because the previous holder may have changed it.
+
+A middleware may have set a field without saving it, for example to withdraw a privilege. To keep such changes, each
+user remembers the values that it was loaded or saved with.
+"""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from typing import Any, Collection, Dict, Optional
+
+from django.apps import apps
+from django.db.models import Model
+from django.db.models.signals import post_init, post_save
+from django.http import HttpRequest
+from django.utils.functional import LazyObject, empty
+
+from .outdated_rows import are_equal
+
+USER_ATTRIBUTES = ("user", "_cached_user", "_acached_user")
+"""The request attributes that may hold a user. The last two are the caches of ``request.user`` and ``auser``."""
+STORED_VALUES = "onceflight_stored_values"
+"""The attribute of a user's ``_state`` that maps its fields to the values that its row had."""
+
+
+def track_users() -> None:
+    """Covers the user model, its proxies, and any model that a custom login may use instead."""
+    for model in apps.get_models():
+        if hasattr(model, "is_authenticated"):
+            post_init.connect(_remember_values, sender=model)
+            post_save.connect(_remember_values, sender=model)
+
+
+def reload_users(request: HttpRequest) -> None:
+    """Reloads the request's user, unless it is still lazy."""
+    candidates = (_loaded(vars(request).get(name)) for name in USER_ATTRIBUTES)
+    users = {id(user): user for user in candidates if isinstance(user, Model)}
+    for user in users.values():
+        if hasattr(user._state, STORED_VALUES) and not user._state.adding:
+            _reload(user)
+
+
+def _loaded(user: Any) -> Any:
+    # `isinstance` would evaluate a lazy object.
+    while issubclass(type(user), LazyObject):
+        user = user._wrapped
+    return None if user is empty else user
+
+
+def _reload(user: Model) -> None:
+    stored = getattr(user._state, STORED_VALUES)
+    changes = {name: value for name, value in _values_of(user).items() if not _is_stored(stored, name, value)}
+    user.refresh_from_db()
+    _remember_values(user)
+    for name, value in changes.items():
+        setattr(user, name, value)
+
+
+def _is_stored(stored: Dict[str, Any], name: str, value: Any) -> bool:
+    """A field that was deferred counts as unchanged, because reading it has loaded it without a signal."""
+    return name not in stored or are_equal(stored[name], value)
+
+
+def _remember_values(instance: Model, update_fields: Optional[Collection[str]] = None, **_: Any) -> None:
+    values = _values_of(instance)
+    if update_fields is not None:
+        saved = {instance._meta.get_field(name).attname for name in update_fields}
+        values = {name: value for name, value in values.items() if name in saved}
+    # The value of a JSON or array field can be changed in place.
+    copies = {name: deepcopy(value) if isinstance(value, (dict, list)) else value for name, value in values.items()}
+    setattr(instance._state, STORED_VALUES, {**getattr(instance._state, STORED_VALUES, {}), **copies})
+
+
+def _values_of(user: Model) -> Dict[str, Any]:
+    attributes = vars(user)
+    names = (field.attname for field in user._meta.concrete_fields)
+    return {name: attributes[name] for name in names if name in attributes}

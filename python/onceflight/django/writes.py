@@ -1,0 +1,95 @@
+"""Observes whether a view's writes survive, without changing its statements or transactions."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, contextmanager
+from typing import Any, Dict, Iterator
+
+from .patches import replaced, wrapped
+
+WRITES = ("INSERT", "UPDATE", "DELETE")
+SESSIONS = "django_session"
+"""Django's session table. A write to it doesn't show that the view has done its work."""
+
+
+class WriteTracker:
+    has_written = False
+    """Whether the view has made a write that wasn't rolled back."""
+    has_statements = False
+    is_request_rolled_back = False
+    """Whether the block of ATOMIC_REQUESTS was rolled back."""
+    has_failed_to_begin = False
+    """Whether the block of ATOMIC_REQUESTS couldn't begin, so that Django never called the view."""
+
+    def __init__(self, connection: Any, *, is_atomic_request: bool) -> None:
+        """``is_atomic_request`` means that Django will put the view into a block for ATOMIC_REQUESTS."""
+        self._connection = connection
+        self._commit = connection.commit
+        self._rollback = connection.rollback
+        self._is_in_request_block = is_atomic_request
+        # Within another transaction, the block of ATOMIC_REQUESTS is the first savepoint.
+        self._is_request_a_savepoint = is_atomic_request and connection.in_atomic_block
+        self._has_committed_write = False
+        self._savepoints: Dict[str, bool] = {}  # This maps each savepoint to ``has_written`` at that point.
+
+    @contextmanager
+    def installed(self) -> Iterator[None]:
+        with ExitStack() as stack:
+            stack.enter_context(wrapped(self._connection, self._note_statement))
+            # No execute wrapper sees the end of a transaction, and the application's tests count `on_commit` callbacks.
+            stack.enter_context(replaced(self._connection, "commit", self._note_commit))
+            stack.enter_context(replaced(self._connection, "rollback", self._note_rollback))
+            yield
+
+    def note_enclosing_block(self) -> None:
+        """Records that the statements so far have begun the block of ``@once``, and are not the view's."""
+        self.has_statements = False
+        self._is_request_a_savepoint = self._is_in_request_block
+        self._savepoints.clear()
+
+    def forget_writes(self) -> None:
+        self.has_written = False
+        self._has_committed_write = False
+        self._savepoints = dict.fromkeys(self._savepoints, False)
+
+    def _note_commit(self) -> None:
+        self._commit()
+        self._has_committed_write = self.has_written
+        self._is_in_request_block = False
+
+    def _note_rollback(self) -> None:
+        self.has_written = self._has_committed_write
+        self.is_request_rolled_back = self.is_request_rolled_back or self._is_in_request_block
+        self._is_in_request_block = False
+        self._rollback()
+
+    def _note_statement(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
+        text = sql if isinstance(sql, str) else ""  # Drivers also accept their own query types.
+        is_first = not self.has_statements
+        self.has_statements = True
+        try:
+            result = execute(sql, params, many, context)
+        except Exception:
+            if is_first and self._is_in_request_block and text.startswith("BEGIN"):
+                self.has_failed_to_begin = True
+            raise
+        if text.startswith("SAVEPOINT "):
+            self._savepoints[text.split()[-1]] = self.has_written
+        elif text.startswith("ROLLBACK TO SAVEPOINT "):
+            self._note_savepoint_rollback(text.split()[-1])
+        elif _has_changed_rows(text, context["cursor"]):
+            self.has_written = True
+            self._has_committed_write = self._has_committed_write or self._connection.autocommit
+        return result
+
+    def _note_savepoint_rollback(self, savepoint: str) -> None:
+        self.has_written = self._savepoints.get(savepoint, self._has_committed_write)
+        if self._is_request_a_savepoint and savepoint == next(iter(self._savepoints), None):
+            self.is_request_rolled_back = True
+
+
+def _has_changed_rows(sql: str, cursor: Any) -> bool:
+    if sql.lstrip()[:6].upper() not in WRITES or SESSIONS in sql:
+        return False
+    # SQLite counts the rows of a statement with RETURNING only once they are fetched.
+    return bool(cursor.rowcount != 0 or cursor.description is not None)
