@@ -22,7 +22,8 @@ static int failed(int32_t code)
 static int execute(const onceflight_http_request *http, onceflight_lead lead, int bank_is_up)
 {
     /* If the bank is unreachable, nothing was charged, so the key is released for a retry. If the
-     * outcome were unknown, ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED would block the key instead. */
+     * outcome were unknown, ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED would block the key instead,
+     * as a 500 does with ONCEFLIGHT_HTTP_USUAL. */
     const int32_t decision = bank_is_up ? ONCEFLIGHT_HTTP_KEEP : ONCEFLIGHT_HTTP_NOTHING_HAPPENED;
     const int status = bank_is_up ? 201 : 503;
     const char *body = bank_is_up ? "paid" : "try again later";

@@ -15,6 +15,7 @@ config = wsgi_target.options()
 forward = wsgi_target.Forward(config["origin"])
 AT_MOST_ONCE = 32
 INCOMPLETE = 400
+NOT_KEPT = c_size_t(-1).value
 SCOPE_LEN = 32
 USUAL = 0
 OPTIONAL = 2
@@ -54,6 +55,8 @@ def open_table():
     api.options_set_completed_ttl_ms(options, config.get("ttl_ms", capi.FOREVER))
     for option in TABLE_OPTIONS.keys() & config.keys():
         assert getattr(api, f"options_set_{TABLE_OPTIONS[option]}")(options, int(config[option])) == capi.OK
+    if config.get("repeats"):
+        assert api.options_set_at_most_once(options, 0) == capi.OK
     if "lease_ms" in config:
         api.options_set_lease_ms(options, config["lease_ms"] or capi.FOREVER)
     assert api.table_open(config["store"].encode(), options, byref(table)) == capi.OK
@@ -141,7 +144,8 @@ def respond(environ, body):
             )
         except Exception:
             if lead:
-                api.abandon(table, lead)
+                head = b"Onceflight-Keep: unknown\r\n"
+                api.http_settle_for(table, lead, rules, byref(request), USUAL, 500, head, len(head), None, NOT_KEPT)
             raise
         keep_header = lead and settle(lead, request, status, headers, content)
         if lead:

@@ -427,7 +427,7 @@ class Applications(Case):
                     await send(message)
 
             with self.assertRaisesRegex(RuntimeError, why):
-                await self.ask(self.idempotency(app))
+                await self.ask(self.idempotency(app, at_most_once=False))
 
     @bounded
     async def test_what_comes_behind_the_response(self):
@@ -602,7 +602,7 @@ class Ends(Case):
                 raise LookupError("midway")
             await send({"type": "http.response.body", "body": b"second"})
 
-        attempts, served = [], self.idempotency(app)
+        attempts, served = [], self.idempotency(app, at_most_once=False)
         with self.assertRaisesRegex(LookupError, "midway"):
             await self.ask(served)
         self.assertEqual((await self.ask(served)).body, b"second")
@@ -619,7 +619,7 @@ class Ends(Case):
             await respond(send, b"second")
 
         executions, app.started, go = [], asyncio.Event(), asyncio.Event()
-        _, first, waits = await self.led(app, 2)
+        _, first, waits = await self.led(app, 2, at_most_once=False)
         go.set()
         with self.assertRaises(LookupError):
             await first
@@ -675,7 +675,7 @@ class Ends(Case):
     def test_the_loops_end_is_an_executions(self):
         async def lost():
             app = App(held=True)
-            served, first, _ = await self.led(app)
+            served, first, _ = await self.led(app, at_most_once=False)
             first.cancel()
             await asyncio.wait([first])
             return served
@@ -749,9 +749,7 @@ class Stores(Case):
         lockers[0].communicate("")
         with self.assertRaises(LookupError):
             await asked
-        served._app = again = App()
-        await self.ask(served)
-        self.assertEqual(again.attempts(), [2])
+        self.assertEqual((await self.ask(served)).problem, "outcome-unknown")
 
     @bounded
     async def test_a_table_is_opened_beside_the_loop(self):

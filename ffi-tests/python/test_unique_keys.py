@@ -80,7 +80,7 @@ class UniqueKeys(unittest.TestCase):
 
     def test_checkpoint_is_visible_only_to_the_caller_that_set_it(self) -> None:
         for first, status in ("ada", "500 Oops"), ("ada", "402 Declined"), ("eve", "500 Oops"):
-            for server in self.servers():
+            for server in self.servers(at_most_once=False):
                 order(server, "500 Oops", HTTP_AUTHORIZATION=first)
                 order(server, status, HTTP_AUTHORIZATION="ada", work=lambda it: it.set_checkpoint(b"packed"))
                 found: list[Any] = []
@@ -88,8 +88,14 @@ class UniqueKeys(unittest.TestCase):
                 self.assertEqual(outcomes, ["outcome-unknown", "executed"])
                 self.assertEqual([it.checkpoint for it in found], [b"packed"])
 
-    def test_released_key_can_be_taken_by_another_caller(self) -> None:
+    def test_blocked_key_is_not_reported_as_executed_to_another_caller(self) -> None:
         for server in self.servers():
+            order(server, "500 Internal Server Error", HTTP_AUTHORIZATION="old")
+            for token, query in ("old", ""), ("new", ""), ("new", "another=payload"):
+                self.assertEqual(order(server, HTTP_AUTHORIZATION=token, QUERY_STRING=query), "outcome-unknown")
+
+    def test_released_key_can_be_taken_by_another_caller(self) -> None:
+        for server in self.servers(at_most_once=False):
             order(server, "500 Internal Server Error", HTTP_AUTHORIZATION="old")
             outcomes = [order(server, HTTP_AUTHORIZATION=token) for token in ("new", "new", "old")]
             self.assertEqual(outcomes, ["executed", "replayed", "carried-out"])

@@ -22,7 +22,7 @@ import old_records
 import wsgi_servers
 from stores import PATIENCE, Sqlite, Thread
 from support import in_child, onceflight
-from onceflight.wsgi import EXECUTION, Idempotency, Requirement, authorization, user
+from onceflight.wsgi import EXECUTION, Idempotency, Keep, Requirement, authorization, user
 
 
 class Answer:
@@ -305,7 +305,7 @@ class Disabled(Case):
 class Checkpoints(Case):
     """What an execution leaves for the next one; of other processes the HTTP suite tells."""
 
-    def leaving(self, *statuses, leave=b"charged"):
+    def leaving(self, *statuses, leave=b"charged", at_most_once=False):
         """Each execution leaves something, and answers so; an exception is raised."""
 
         def app(environ, start_response):
@@ -319,7 +319,7 @@ class Checkpoints(Case):
             return [b""]
 
         found = []
-        return self.idempotency(app), found
+        return self.idempotency(app, at_most_once=at_most_once), found
 
     def test_the_next_execution_finds_it(self):
         for lost in ["500 Broke", "503 Busy", None]:
@@ -335,6 +335,12 @@ class Checkpoints(Case):
                 self.ask(served)
                 told = [(execution.attempt, execution.checkpoint) for execution in found]
                 self.assertEqual(told, [(1, None), (2, b"charged")])
+
+    def test_the_default_warns_once_that_no_failure_resumes(self):
+        served, _ = self.leaving("429 Later", "500 Broke", at_most_once=None)
+        with self.assertLogs("onceflight.wsgi", "WARNING") as logs:
+            self.assertEqual([self.ask(served).code for _ in range(3)], [429, 500, 409])
+        self.assertEqual(["at_most_once=False" in line for line in logs.output], [True])
 
     def test_what_comes_after_the_answer_is_refused(self):
         for status in ["201 Created", "500 Broke", "503 Busy"]:
@@ -435,7 +441,7 @@ class Responses(Case):
         self.check_the_response_precedes_a_failing_close(closing_generator(self.with_failing_close()))
 
     def test_a_generator_that_fails_in_an_incomplete_body_loses_its_response(self):
-        served = self.idempotency(closing_generator(self.with_failing_close(length="6")))
+        served = self.idempotency(closing_generator(self.with_failing_close(length="6")), at_most_once=False)
         for _ in range(2):
             self.assertRaises(ConnectionError, self.ask, served)
         self.assertEqual(self.executions, 2)
@@ -485,7 +491,7 @@ class Responses(Case):
 
         for app in (silent, early, twice):
             with self.assertRaises(AssertionError):
-                self.ask(self.idempotency(app))
+                self.ask(self.idempotency(app), key=app.__name__)
 
     def test_head_has_no_body(self):
         app = App(headers=[("Content-Length", "11")])
@@ -544,7 +550,7 @@ class Responses(Case):
             start_response("200 OK", [("Content-Type", "text/event-stream")])
             return iter(lambda: b":\n", None)
 
-        attempts, served = [], self.idempotency(app, finish_within=0.01)
+        attempts, served = [], self.idempotency(app, finish_within=0.01, at_most_once=False)
         for _ in range(2):
             served({"REQUEST_METHOD": "POST", "HTTP_IDEMPOTENCY_KEY": self.sent_key}, lambda *head: None).close()
         self.assertEqual(attempts, [1, 2])
@@ -598,7 +604,8 @@ class Former(Case):
         lead = old_records.begin(self.table)
         lead.checkpoint(b"charged")
         lead.abandon()
-        self.retry()
+        self.assertEqual(self.retry().problem, "outcome-unknown")
+        self.retry(at_most_once=False)
         (execution, _), = self.app.executions
         self.assertEqual((execution.attempt, execution.checkpoint), (2, b"charged"))
         self.assertTrue(self.retry().replayed)
@@ -716,13 +723,30 @@ class Outcomes(Case):
                 self.closed += 1
 
         app = Broken()
-        served = self.idempotency(app)
+        served = self.idempotency(app, at_most_once=False)
         with self.assertRaises(KeyboardInterrupt):
             self.ask(served)
         with self.assertRaisesRegex(ValueError, "midway"):
             self.ask(served)
         self.assertEqual(self.ask(served).body, b"third")
         self.assertEqual((app.attempts, app.closed), ([1, 2, 3], 2))
+
+    def test_by_default_an_exception_blocks_its_key(self):
+        def app(environ, start_response):
+            raise ValueError("the mail server is down")
+
+        for options in {}, {"replay_all": True}, {"keep": lambda status: Keep.NOTHING_HAPPENED}:
+            self.sent_key = uuid.uuid4().hex
+            served = self.idempotency(app, **options)
+            self.assertRaises(ValueError, self.ask, served)
+            self.assertEqual(self.ask(served).problem, "outcome-unknown")
+        failures = [record.last_failure for record in served.table.undecided()]
+        self.assertEqual(failures, ["ValueError: the mail server is down"] * 3)
+
+    def test_the_default_needs_no_room_in_a_full_memory_table(self):
+        served = Idempotency(App("500 Broke"), "memory:", max_completed=4, max_in_flight=4)
+        self.addCleanup(served.table.close)
+        self.assertEqual({self.ask(served, key=f"order-{number}").code for number in range(200)}, {500})
 
     def test_or_is_held(self):
         def app(environ, start_response):
@@ -797,7 +821,7 @@ class Stores(Case):
             start_response("201 Created", [])
             return [b"done"]
 
-        attempts, lockers, served = [], [], self.idempotency(app, store_timeout=0.2)
+        attempts, lockers, served = [], [], self.idempotency(app, store_timeout=0.2, at_most_once=False)
         with self.assertRaisesRegex(ValueError, "its own words"):
             self.ask(served)
         lockers[0].communicate()

@@ -100,7 +100,7 @@ class Served:
 
 class Workers(Served):
     def test_a_worker_that_is_killed(self):
-        """Its client hears nothing; the retry is executed by another, as attempt 2."""
+        """Its client hears nothing; another worker rejects the retry."""
         lost = Thread(self.ask, body=b"hang")
         until(self.executions, "the first attempt")
         ((worker, attempt),) = self.executions()
@@ -108,10 +108,9 @@ class Workers(Served):
         with self.assertRaises((ConnectionError, http.client.HTTPException)):
             lost.result()
         retry = self.ask(body=b"hang")
-        self.assertEqual((attempt, retry.code, retry.replayed), (1, 201, False))
-        (_, (other, second)) = self.executions()
-        self.assertEqual((second, other != worker), (2, True))
-        self.assertTrue(self.ask(body=b"hang").replayed)
+        self.assertEqual((attempt, retry.code), (1, 409))
+        self.assertIn(b"outcome-unknown", retry.body)
+        self.assertEqual(len(self.executions()), 1)
 
 
 STORES = {"Sqlite": None, **{name: url for name, url in SERVERS.items() if name == "Postgres"}}

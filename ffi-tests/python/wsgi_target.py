@@ -53,7 +53,8 @@ def idempotency(middleware, told, app):
     options["disabled"] = told.get("disabled", False)
     if told.get("hold"):
         options["on_lease_expired"] = "hold"
-    options.update({name: True for name in ("at_most_once",) if told.get(name)})
+    if told.get("at_most_once") or told.get("repeats"):
+        options["at_most_once"] = told.get("at_most_once", False)
     if told.get("optional"):
         options["require"] = lambda method, path: Requirement.OPTIONAL
     if told.get("keep"):

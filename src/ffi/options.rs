@@ -133,6 +133,7 @@ fn apply(config: &mut TableConfig, name: &str, value: u64) -> Result<(), CallFai
             let holds = choose("ONCEFLIGHT_TAKE_OVER or ONCEFLIGHT_HOLD")?;
             config.on_lease_expired =
                 if holds { OnLeaseExpired::Hold } else { OnLeaseExpired::TakeOver };
+            config.is_policy_set = true;
         }
         // `set` also records the policy that this option selects.
         "at_most_once" => config.is_at_most_once_set = choose("0 or 1")?,
@@ -429,7 +430,8 @@ pub unsafe extern "C" fn onceflight_options_set_on_cancel(
 }
 
 /// Chooses what happens when a leader abandons its key or its lease expires: ONCEFLIGHT_TAKE_OVER
-/// or ONCEFLIGHT_HOLD. For a payment, use onceflight_options_set_at_most_once.
+/// or ONCEFLIGHT_HOLD. For a payment, use onceflight_options_set_at_most_once. By default, another
+/// caller takes over, but an HTTP request with an unknown outcome blocks its key.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_on_lease_expired(
     options: *mut onceflight_options,

@@ -94,7 +94,7 @@ fn parse(mut rest: &[u8]) -> Option<(Vec<HeaderField<'_>>, &[u8])> {
 }
 
 /// Returns whether a stored response stands for an unknown outcome.
-pub(super) fn is_undecided(response: &Response) -> bool {
+pub(crate) fn is_undecided(response: &Response) -> bool {
     read(response.status(), response.data()).is_ok_and(|stored| stored.is_undecided())
 }
 

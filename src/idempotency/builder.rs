@@ -113,9 +113,14 @@ impl Builder {
 
         /// Sets what happens to local followers when their leader cancels.
         on_cancel(policy: OnCancel) = on_cancel;
+    }
 
-        /// Sets what happens to a key whose leader is lost.
-        on_lease_expired(policy: OnLeaseExpired) = on_lease_expired;
+    /// Sets what happens to a key whose leader is lost. Without this option, another caller takes
+    /// over, but the key of an HTTP request is blocked.
+    pub fn on_lease_expired(mut self, policy: OnLeaseExpired) -> Self {
+        self.config.on_lease_expired = policy;
+        self.config.is_policy_set = true;
+        self
     }
 
     stale_options!(self => self.config.staleness);

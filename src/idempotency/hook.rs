@@ -8,7 +8,7 @@
 //! |-|-|-|
 //! | before each claim | [`Hook::before_claim`] | choose another record |
 //! | after each claim | [`Hook::after_claim`], [`Hook::on_mismatch`] | replace the result, or repeat the claim for another record |
-//! | before the leader gets its lead | [`LeadHook::before_work`] | write a note |
+//! | before the leader gets its lead | [`LeadHook::before_work`] | write or schedule a note |
 //! | before a checkpoint or a response is stored | [`LeadHook::encode_checkpoint`], [`LeadHook::encode_response`] | change its stored form |
 //! | after the store has settled the lead | [`LeadHook::after_settle`] | delete its note |
 //!
@@ -28,7 +28,7 @@ use crate::store::{
 
 /// Creates the hook of a [`Request`](super::Request) once all its options are known.
 pub(crate) trait HookFactory: Sync {
-    fn create(&self, table: &StoreTable, at_most_once: bool) -> Option<Box<dyn Hook>>;
+    fn create(&self, table: &StoreTable, request: &ClaimRequest) -> Option<Box<dyn Hook>>;
 }
 
 /// Takes part in the claims of one request.

@@ -6,9 +6,9 @@
 //! | the execution | the key |
 //! |-|-|
 //! | returns an error that `errors` classifies as `Executed::No` | is released |
-//! | returns an error that `errors` classifies as `Executed::Yes` | is blocked, even without the option `hold` |
-//! | was allowed to outlive its client (`background.rs`), and either panics after the client has disconnected or is cancelled by the runtime | is blocked, even without `hold` |
-//! | returns any other error, panics in any other case, or is cancelled because its client has disconnected | is blocked with `hold`, and otherwise abandoned |
+//! | returns an error that `errors` classifies as `Executed::Yes` | is always blocked |
+//! | was allowed to outlive its client (`background.rs`), and either panics after the client has disconnected or is cancelled by the runtime | is always blocked |
+//! | returns any other error, panics in any other case, or is cancelled because its client has disconnected | is blocked by default, and abandoned with `OnDoubt::AskTable` |
 //!
 //! Retries of a *blocked* key get 409 `outcome-unknown`. To block a key, the layer stores that
 //! rejection as the key's response. With `at_most_once`, it abandons the lead instead.
@@ -58,7 +58,7 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
 ) -> Result<StartedResponse<S::Reply>, S::Error> {
     let StartedExecution { lead, keyed, mut request, warning } = started;
     let method = request.method().clone();
-    let execution = lead.with_lead(|lead| Execution::of(&keyed.key, lead));
+    let execution = lead.with_lead(|lead| Execution::of(&keyed.key, lead, settings.on_doubt()));
     request.extensions_mut().insert(execution);
     // The response is requested unencoded, because it is stored for retries, which may not accept
     // the same encodings as this request.
@@ -237,14 +237,9 @@ impl LeadGuard {
 
     /// Ends the lead without a response, so that the request isn't executed again.
     fn hold(&mut self) -> BlockingTask<Result<(), Error>> {
-        let summary = Some(&self.keyed.request);
-        let status = StatusCode::INTERNAL_SERVER_ERROR;
-        let app_response = AppResponse {
-            known: Some(Keep::MayHaveHappened),
-            on_doubt: OnDoubt { holds_unanswered: true, ..self.settings.on_doubt() },
-            ..AppResponse::new(summary, status, &[], Content::Broken)
-        };
-        let settlement = self.settings.idempotency.rules.settlement(&app_response);
+        let on_doubt = OnDoubt::new(self.settings.on_doubt() == OnDoubt::AtMostOnce, true);
+        let rules = &self.settings.idempotency.rules;
+        let settlement = rules.settlement_without_response(&self.keyed.request, on_doubt);
         self.apply(settlement)
     }
 
@@ -257,9 +252,11 @@ impl LeadGuard {
             Some(Executed::No) => {
                 self.lead.take().expect("a lead is settled only once").cancel().await
             }
-            // The request was executed, but there is no response to store, so the key is blocked.
-            Some(Executed::Yes) => self.hold().await,
-            Some(Executed::Unknown) | None => Ok(()),
+            Some(Executed::Unknown) | None if self.settings.on_doubt() == OnDoubt::AskTable => {
+                Ok(())
+            }
+            // The request was or may have been executed, but there is no response to store.
+            Some(Executed::Yes | Executed::Unknown) | None => self.hold().await,
         };
     }
 
@@ -310,7 +307,7 @@ impl Drop for LeadGuard {
         if let Some(why) = why {
             log::warn!(target: "onceflight", "{why}. Retries get 409 outcome-unknown");
         }
-        if why.is_some() || self.settings.on_doubt().holds_unanswered {
+        if why.is_some() || self.settings.on_doubt() != OnDoubt::AskTable {
             drop(self.hold());
         }
     }

@@ -28,7 +28,7 @@ pub enum Executed {
     /// The request wasn't executed, for example because connecting failed. The key is released.
     No,
     /// The outcome is unknown, for example because the connection broke before the response
-    /// arrived. Retries are executed or get 409 `outcome-unknown`: see
+    /// arrived. By default, retries get 409 `outcome-unknown`: see
     /// [`at_most_once`](super::IdempotencyLayer::at_most_once). A gateway's 502, 503 or 504
     /// ([`Keep::is_gateways`]) implies an unknown outcome, except for a 503 with `Retry-After`.
     Unknown,
@@ -49,9 +49,8 @@ type ErrorClassifier = Arc<dyn Fn(&dyn Any) -> Option<Executed> + Send + Sync>;
 #[derive(Clone)]
 pub(super) struct LayerSettings {
     pub idempotency: Arc<Idempotency>,
-    pub at_most_once: bool,
-    pub hold: bool,
-    pub repeats_failures: bool,
+    pub at_most_once: Option<bool>,
+    pub hold: Option<bool>,
     pub classify: Option<ErrorClassifier>,
     pub spawn: Option<SpawnHook>,
     pub running: Arc<ExecutionCounter>,
@@ -61,11 +60,11 @@ pub(super) struct LayerSettings {
 }
 
 impl LayerSettings {
+    /// Returns the policy of the rules, as changed by the layer's own options.
     pub fn on_doubt(&self) -> OnDoubt {
-        OnDoubt {
-            at_most_once: self.at_most_once || self.idempotency.rules.at_most_once,
-            holds_unanswered: self.hold,
-            repeats_failures: self.repeats_failures,
-        }
+        let of_rules = self.idempotency.on_doubt();
+        let at_most_once = self.at_most_once == Some(true) || of_rules == OnDoubt::AtMostOnce;
+        let blocks_by_default = self.at_most_once.is_none() && of_rules == OnDoubt::Block;
+        OnDoubt::new(at_most_once, self.hold.unwrap_or(blocks_by_default))
     }
 }

@@ -10,7 +10,9 @@ use onceflight::{ErrorKind, IdempotencyTable};
 use crate::support::{execution, over_stores, request, response_with};
 
 fn idempotency(store: &Arc<dyn Store>) -> Idempotency {
-    Idempotency::new(IdempotencyTable::over(Arc::clone(store)).unwrap())
+    Idempotency::builder()
+        .at_most_once(false)
+        .over(IdempotencyTable::over(Arc::clone(store)).unwrap())
 }
 
 /// Sends a payment, and returns the attempt number and checkpoint that its handler saw.
@@ -61,7 +63,7 @@ fn oversized_checkpoint_is_rejected() {
     over_stores(|store| {
         let table =
             IdempotencyTable::builder().max_response_len(10).over(Arc::clone(store)).unwrap();
-        let idempotency = Idempotency::new(table);
+        let idempotency = Idempotency::builder().at_most_once(false).over(table);
         idempotency.handle(request("k", "100 cents"), |request| {
             let error = execution(&request).set_checkpoint(&[0; 11]).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::TooLarge);

@@ -106,7 +106,7 @@ fn by_c(url: &str, key: &str) {
     unsafe {
         let options = onceflight_options_new();
         onceflight_options_set_lease_ms(options, LEASE_MS);
-        onceflight_options_set_on_lease_expired(options, ONCEFLIGHT_HOLD);
+        onceflight_options_set_at_most_once(options, 1);
         assert_eq!(onceflight_table_open(url.as_ptr(), options, &raw mut table), ONCEFLIGHT_OK);
         onceflight_http_new(null(), &raw mut http);
         let mut request: onceflight_http_request = zeroed();
@@ -194,6 +194,12 @@ fn file(dir: &TempDir) -> String {
     format!("sqlite:{}", dir.path().join("records.db").display())
 }
 
+fn count_notes(dir: &TempDir) -> i64 {
+    let file = rusqlite::Connection::open(dir.path().join("records.db")).unwrap();
+    let count = "SELECT count(*) FROM onceflight_records WHERE instr(scope, CAST('onceflight: notes' AS BLOB))";
+    file.query_row(count, [], |row| row.get(0)).unwrap()
+}
+
 #[test]
 fn every_server_kind_leaves_a_note_in_sqlite() {
     let mut kinds = vec!["handle", "token"];
@@ -238,6 +244,12 @@ fn inspect_shows_the_note_of_a_killed_proxy() {
     write!(client, "POST /pay HTTP/1.1\r\n{head}\r\ncontent-length: 0\r\n\r\n").unwrap();
     let (mut unanswered, _) = backend.accept().unwrap();
     unanswered.read_exact(&mut [0]).unwrap();
+    // By default, the note is written in the background.
+    let until = Instant::now() + MAX_WAIT;
+    while count_notes(&dir) == 0 {
+        assert!(Instant::now() < until, "there is no note");
+        thread::sleep(Duration::from_millis(20));
+    }
     drop(proxy);
 
     undecided(&IdempotencyTable::open(&file(&dir)).unwrap(), "order-7");
@@ -254,9 +266,7 @@ fn note_exists_only_while_the_outcome_may_be_unknown() {
     let url = file(&dir);
     let open = || IdempotencyTable::open(&url).unwrap();
     let _makes_the_file = open();
-    let file = rusqlite::Connection::open(dir.path().join("records.db")).unwrap();
-    let count = "SELECT count(*) FROM onceflight_records WHERE instr(scope, CAST('onceflight: notes' AS BLOB))";
-    let notes = || file.query_row(count, [], |row| row.get::<_, i64>(0)).unwrap();
+    let notes = || count_notes(&dir);
     for (at_most_once, status, during, after) in
         [(false, 500, 0, 0), (true, 201, 1, 0), (true, 402, 1, 0), (true, 500, 1, 1)]
     {

@@ -121,7 +121,8 @@ fn unique_key_is_withheld_where_the_mark_cannot_be_checked() {
 fn follower_with_other_credentials_learns_only_the_outcome() {
     for (status, expected) in [(201, "carried-out"), (402, "in-progress"), (500, "outcome-unknown")]
     {
-        let server = &server(Idempotency::builder());
+        // With this option, a follower of the same caller gets the 500 itself.
+        let server = &server(Idempotency::builder().at_most_once(false));
         let follow = |token| move || send(server, order_with("order-7", "x-token", token));
         thread::scope(|scope| {
             let mut followers = Vec::new();

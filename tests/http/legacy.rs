@@ -86,17 +86,17 @@ fn digest(hex: &str) -> [u8; 16] {
     u128::from_str_radix(hex, 16).unwrap().to_be_bytes()
 }
 
-/// Sends a request, and returns its outcome and the number of its store calls.
-fn count(server: &Idempotency, flaky: &Flaky, key: &str) -> (String, usize) {
-    let before = flaky.all_begun();
+/// Sends a request, and returns its outcome and the number of store calls that it waits for.
+fn count(server: &Idempotency, key: &str) -> (String, usize) {
+    let before = Flaky::calls_of_this_thread();
     let response = server.handle(order(key, "ada"), |_| response_with(201));
-    (outcome(&response), flaky.all_begun() - before)
+    (outcome(&response), Flaky::calls_of_this_thread() - before)
 }
 
 /// Sends the first request of a new store, and waits until the store is marked.
 fn mark(store: &MemoryStore) {
     let (server, flaky) = start(store, Idempotency::builder());
-    assert_eq!(count(&server, &flaky, "first").0, "executed");
+    assert_eq!(count(&server, "first").0, "executed");
     flaky.wait_ended(Operation::Complete, 2);
 }
 
@@ -110,10 +110,10 @@ fn new_store_is_never_searched() {
     ] {
         let store = MemoryStore::new();
         mark(&store);
-        let (server, flaky) = start(&store, rules);
-        assert_eq!(count(&server, &flaky, "reads the marker"), ("executed".into(), 3));
-        assert_eq!(count(&server, &flaky, key), ("executed".into(), calls), "{key}");
-        assert_eq!(count(&server, &flaky, key), ("replayed".into(), 1), "{key}");
+        let (server, _) = start(&store, rules);
+        assert_eq!(count(&server, "reads the marker"), ("executed".into(), 3));
+        assert_eq!(count(&server, key), ("executed".into(), calls), "{key}");
+        assert_eq!(count(&server, key), ("replayed".into(), 1), "{key}");
     }
 }
 
@@ -121,12 +121,12 @@ fn new_store_is_never_searched() {
 fn old_store_is_searched_after_every_restart() {
     let store = old_store();
     for key in ["order-7", "order-8"] {
-        let (server, flaky) = start(&store, Idempotency::builder());
+        let (server, _) = start(&store, Idempotency::builder());
         let legacy_name = server.records_of(key, &order(key, "ada")).pop().unwrap();
         assert_eq!(legacy_name.key(), key.as_bytes());
-        assert_eq!(count(&server, &flaky, &format!("before {key}")).0, "executed");
+        assert_eq!(count(&server, &format!("before {key}")).0, "executed");
         put(&store, &legacy_name, &payload_fingerprint(), &sample_response());
-        assert_eq!(count(&server, &flaky, key).0, "replayed");
+        assert_eq!(count(&server, key).0, "replayed");
     }
 }
 
@@ -139,7 +139,7 @@ fn unreadable_marker_fails_no_request_and_is_read_again() {
     flaky.next(Operation::Read, Fault::Fail);
     let expected = [("a", 4), ("b", 3), ("c", 2)];
     for (key, calls) in expected {
-        assert_eq!(count(&server, &flaky, key), ("executed".into(), calls), "{key}");
+        assert_eq!(count(&server, key), ("executed".into(), calls), "{key}");
     }
 }
 
@@ -151,10 +151,10 @@ fn silent_marker_delays_only_the_first_request() {
     let options = IdempotencyTable::builder().store_timeout(Duration::from_secs(2));
     let server = Idempotency::new(options.over(flaky.clone()).unwrap());
     let _never_opened = flaky.hold_next(Operation::Read);
-    assert_eq!(count(&server, &flaky, "a").0, "executed");
+    assert_eq!(count(&server, "a").0, "executed");
     // Both requests search for a legacy name, and neither reads the marker.
     for key in ["b", "c"] {
-        assert_eq!(count(&server, &flaky, key), ("executed".into(), 3), "{key}");
+        assert_eq!(count(&server, key), ("executed".into(), 3), "{key}");
     }
 }
 
@@ -163,14 +163,14 @@ fn store_is_marked_despite_failed_claims() {
     let store = MemoryStore::new();
     let (server, flaky) = start(&store, Idempotency::builder());
     flaky.every(Operation::Claim, Fault::Fail);
-    assert_eq!(count(&server, &flaky, "a").0, "unavailable");
+    assert_eq!(count(&server, "a").0, "unavailable");
     flaky.clear_faults();
     // The request's claim succeeds, and the marker's first claim fails.
     flaky.hold_next(Operation::Claim).open();
     flaky.next(Operation::Claim, Fault::Fail);
     let marker = RecordKey::new("\0onceflight: formats", "no legacy HTTP names").unwrap();
     eventually("the store is marked", || {
-        count(&server, &flaky, "b");
+        count(&server, "b");
         store.read(&marker, soon()).unwrap()
     });
 }
@@ -250,13 +250,15 @@ fn unique_key_is_found_under_the_callers_previous_name() {
 #[test]
 fn lost_attempt_under_the_own_name_is_taken_over() {
     let store = MemoryStore::new();
-    let (server, _) = start(&store, Idempotency::builder());
+    let (server, _) = start(&store, Idempotency::builder().at_most_once(false));
     let own = server.records_of(KEY, &order(KEY, "ada")).remove(1);
     let fingerprint = payload_fingerprint();
     let held =
         put_in_progress(&store, &own, &claim_with(Token::draw().unwrap(), &fingerprint, HOUR));
     let _ = store.release(&own, held, onceflight::store::Release::Abandon, soon()).unwrap();
 
+    let (by_default, _) = start(&store, Idempotency::builder());
+    assert_eq!(send(&by_default, "ada", 201), "outcome-unknown");
     let response = server.handle(order(KEY, "ada"), |request| {
         assert_eq!(crate::support::execution(&request).attempt, 2);
         response_with(201)

@@ -16,6 +16,7 @@
 //! | `unique` | a UUID that several callers send |
 //! | `credentials` | the stored mark of a request without a principal |
 //! | `operators` | finding and evicting a request's record |
+//! | `unknown_outcomes` | how long a key is blocked, and the note that no request waits for |
 //! | `crash_notes` | the notes that describe a request after a crash |
 //! | `payments` | the payments example, including crashes |
 //!
@@ -43,6 +44,7 @@ mod support;
 #[cfg(feature = "sqlite")]
 mod transactions;
 mod unique;
+mod unknown_outcomes;
 
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
 use std::env;

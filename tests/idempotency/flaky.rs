@@ -3,6 +3,7 @@
 //! It also counts calls. A call has *begun* once the table has made it, and has *ended* once it
 //! returns. Tests wait for these counts instead of sleeping.
 
+use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::thread;
@@ -108,6 +109,10 @@ struct State {
     evictions: HashMap<Vec<u8>, Arc<Gate>>,
 }
 
+thread_local! {
+    static CALLS_OF_THREAD: Cell<usize> = const { Cell::new(0) };
+}
+
 impl Flaky {
     pub fn over(store: &MemoryStore) -> Arc<Self> {
         Self::wrap(Arc::new(store.clone()))
@@ -133,6 +138,12 @@ impl Flaky {
     /// Returns the deadlines of all calls so far.
     pub fn deadlines(&self, operation: Operation) -> Vec<Instant> {
         self.state().deadlines.get(&operation).cloned().unwrap_or_default()
+    }
+
+    /// Returns the number of calls that this thread has made to any `Flaky` store.
+    #[allow(dead_code, reason = "only the HTTP tests use this")]
+    pub fn calls_of_this_thread() -> usize {
+        CALLS_OF_THREAD.get()
     }
 
     /// Returns the number of calls of all operations except `Listen` and `Purge`.
@@ -274,6 +285,7 @@ impl Flaky {
     }
 
     fn begin(&self, operation: Operation, deadline: Instant) -> Option<Fault> {
+        CALLS_OF_THREAD.set(CALLS_OF_THREAD.get() + 1);
         let mut state = self.state();
         *state.begun.entry(operation).or_default() += 1;
         state.deadlines.entry(operation).or_default().push(deadline);

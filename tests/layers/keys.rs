@@ -259,7 +259,7 @@ fn event_stream_is_stored_after_its_client_disconnects() {
 #[test]
 fn endless_event_stream_is_dropped_after_its_client_disconnects() {
     let rules = Rules::default().finish_within(std::time::Duration::from_millis(1));
-    let (service, mut calls) = layered(&memory(), rules, |layer| layer);
+    let (service, mut calls) = layered(&memory(), rules, |layer| layer.at_most_once(false));
     run(async {
         for leaves_before_the_head in [false, true] {
             let pending = send(&service, order(&[], "tea"));
@@ -320,7 +320,7 @@ fn trailers_are_replayed() {
 fn keep_header_and_keep_option_decide_the_settlement() {
     let rules = Rules::default()
         .keep(|status| if status == 418 { Keep::NothingHappened } else { Keep::usual(status) });
-    let (service, mut calls) = layered(&memory(), rules, |layer| layer);
+    let (service, mut calls) = layered(&memory(), rules.at_most_once(false), |layer| layer);
     run(async {
         let cases: [(u16, Headers<'_>, u32); 4] = [
             (418, &[], 1),
@@ -343,10 +343,25 @@ fn keep_header_and_keep_option_decide_the_settlement() {
     });
 }
 
+/// The layer's own block expires, and the next retry may reach another worker.
+#[test]
+fn only_at_most_once_tells_a_proxy_to_release_an_unknown_outcome() {
+    for (rules, expected) in
+        [(Rules::default(), "unknown"), (Rules::default().at_most_once(true), "no")]
+    {
+        let (service, mut calls) = layered(&memory(), rules, |layer| layer);
+        run(async {
+            let pending = send(&service, order(&[("onceflight-attempt", "1")], "tea"));
+            calls.next().await.respond(504, &[], "");
+            assert_eq!(read(pending).await.headers["onceflight-keep"], expected);
+        });
+    }
+}
+
 /// Otherwise the proxy would store and replay a response that the application doesn't want stored.
 #[test]
 fn proxy_in_front_receives_the_settlement() {
-    let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer);
+    let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer.hold(false));
     let attempt = ("onceflight-attempt", "1");
     run(async {
         // This layer repeats requests with an unknown outcome, so it leaves that decision to the

@@ -52,17 +52,21 @@ async fn retry(service: &IdempotencyService<Backend>, calls: &mut Calls) -> Retr
     Retry::Executed(attempt)
 }
 
-/// Ends one order with `end`, and returns the result of a retry: by default, with
-/// [`hold`](IdempotencyLayer::hold), and with [`at_most_once`](IdempotencyLayer::at_most_once).
+/// Ends one order with `end`, and returns the result of a retry: with `at_most_once(false)`, by
+/// default, and with `at_most_once(true)`.
 fn retries_after(end: &dyn Fn(Call)) -> [Retry; 3] {
-    [(false, false), (true, false), (false, true)].map(|(hold, at_most_once)| {
+    [Some(false), None, Some(true)].map(|at_most_once| {
         let configure = |layer: IdempotencyLayer| {
             let classify = |error: &BackendError| match error {
                 BackendError::Unreachable => Executed::No,
                 BackendError::TooLate => Executed::Yes,
                 BackendError::Lost => Executed::Unknown,
             };
-            layer.hold(hold).at_most_once(at_most_once).errors(classify)
+            let layer = layer.errors(classify);
+            match at_most_once {
+                Some(at_most_once) => layer.at_most_once(at_most_once),
+                None => layer,
+            }
         };
         let (service, mut calls) = layered(&memory(), Rules::default(), configure);
         run(async {
@@ -91,7 +95,7 @@ fn inner_service_reports_whether_a_request_was_executed() {
     );
     assert_eq!(
         retries_after(&|call| call.respond(500, &[], "complete")),
-        [Again(2), Again(2), Blocked]
+        [Again(2), Blocked, Blocked]
     );
     assert_eq!(retries_after(&|call| call.fail(BackendError::Unreachable)), [Again(1); 3]);
     assert_eq!(retries_after(&|call| call.fail(BackendError::Lost)), [Again(2), Blocked, Blocked]);
@@ -132,8 +136,7 @@ fn grpc_call_is_classified_by_its_own_status() {
     for (statuses, then) in [
         (&["0"][..], [Replayed; 3]),
         (&["3", "5", "6", "7", "8", "9", "10", "11", "12", "16"], [Again(1); 3]),
-        (&["1", "2", "13", "15", "99"], [Again(2), Again(2), Blocked]),
-        (&["4", "14"], [Again(2), Blocked, Blocked]),
+        (&["1", "2", "4", "13", "14", "15", "99"], [Again(2), Blocked, Blocked]),
     ] {
         for status in statuses {
             let headers = [("grpc-status", *status)];
@@ -164,7 +167,7 @@ fn truncated_success_is_not_executed_again() {
         })
     };
     assert_eq!(broken(201), [Retry::NotKept, Retry::NotKept, Retry::Blocked]);
-    assert_eq!(broken(500), [Retry::Executed(2), Retry::Executed(2), Retry::Blocked]);
+    assert_eq!(broken(500), [Retry::Executed(2), Retry::Blocked, Retry::Blocked]);
     assert_eq!(broken(504), [Retry::Executed(2), Retry::Blocked, Retry::Blocked]);
 }
 
@@ -208,7 +211,7 @@ fn execution_continues_after_its_client_disconnects() {
 /// The handler may have depended on its request's task, for example on a task-local value.
 #[test]
 fn panic_after_a_disconnect_blocks_the_key() {
-    let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer);
+    let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer.hold(false));
     run(async {
         let first = send(&service, order(&[], "tea"));
         let call = calls.next().await;
@@ -246,7 +249,7 @@ fn a_program_can_await_one_of_its_layers() {
 fn runtime_shutdown_blocks_the_key() {
     for leaves in [false, true] {
         let store = memory();
-        let (service, mut calls) = layered(&store, Rules::default(), |layer| layer);
+        let (service, mut calls) = layered(&store, Rules::default(), |layer| layer.hold(false));
         let _call = run(async {
             let first = send(&service, order(&[], "tea"));
             let call = calls.next().await;
@@ -256,7 +259,7 @@ fn runtime_shutdown_blocks_the_key() {
             call
         });
         drop(service);
-        let (service, mut calls) = layered(&store, Rules::default(), |layer| layer);
+        let (service, mut calls) = layered(&store, Rules::default(), |layer| layer.hold(false));
         assert_eq!(run(retry(&service, &mut calls)), Retry::Blocked);
     }
 }
@@ -383,7 +386,7 @@ fn execution_without_a_runtime_is_cancelled_with_its_client() {
     let mut call = pollster::block_on(calls.next());
     drop(first);
     pollster::block_on(call.cancelled());
-    assert_eq!(run(retry(&service, &mut calls)), Retry::Executed(2));
+    assert_eq!(run(retry(&service, &mut calls)), Retry::Blocked);
 }
 
 /// A rejection looks up its record's name for the log. That lookup must time out if the store hangs

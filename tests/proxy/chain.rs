@@ -35,7 +35,7 @@ fn a_late_response_gets_through_two_proxies() {
 }
 
 /// Otherwise an operator would have to evict the key twice, and a corrected request would be
-/// rejected.
+/// rejected. Only a block that never expires lets the outer proxy release its key.
 #[test]
 fn outer_proxy_does_not_store_an_inner_rejection() {
     let requests = Arc::new(AtomicUsize::new(0));
@@ -51,7 +51,7 @@ fn outer_proxy_does_not_store_an_inner_rejection() {
     });
     let scratch = Scratch::new();
     let store = scratch.store();
-    let (outer, inner) = chain(&backend, &["--store", &store]);
+    let (outer, inner) = chain(&backend, &["--store", &store, "--at-most-once"]);
     let url = outer.url("/");
     assert_eq!(pay(&url, "1", "").status, 502);
     for _ in 0..2 {

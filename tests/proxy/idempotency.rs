@@ -73,13 +73,15 @@ fn ignore_field_takes_a_list_separated_by_commas() {
 }
 
 #[test]
-fn server_error_is_executed_again_as_the_next_attempt() {
+fn server_error_is_executed_again_only_with_take_over() {
     let backend = Backend::start(|_, request| {
         let attempt = request.headers()["onceflight-attempt"].to_str().unwrap();
         text(StatusCode::INTERNAL_SERVER_ERROR, attempt)
     });
     let proxy = Proxy::for_backend(&backend, &[]);
-    assert_eq!([(); 2].map(|()| pay(&proxy.url("/"), "1", "").body), [b"1\n", b"2\n"]);
+    assert_eq!([(); 2].map(|()| pay(&proxy.url("/"), "1", "").status), [500, 409]);
+    let proxy = Proxy::for_backend(&backend, &["--take-over"]);
+    assert_eq!([(); 2].map(|()| pay(&proxy.url("/"), "2", "").body), [b"1\n", b"2\n"]);
 }
 
 #[test]
@@ -175,7 +177,7 @@ fn fence_grows_and_cannot_be_set_by_clients() {
         let status = if nth == 1 { 500 } else { 200 };
         text(StatusCode::from_u16(status).unwrap(), fences.join(","))
     });
-    let proxy = Proxy::for_backend(&backend, &[]);
+    let proxy = Proxy::for_backend(&backend, &["--take-over"]);
     let send = || {
         let forged = order(&proxy.url("/"), "1").header("onceflight-fence", "9999999999");
         String::from_utf8(send_request(forged.body("").unwrap()).body).unwrap()

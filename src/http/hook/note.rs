@@ -1,9 +1,12 @@
 //! Stores a *note* that describes a lead's request, so that operators can identify the request if
 //! its outcome stays unknown, even after a crash.
 //!
-//! The leader writes the note after its claim and before its work. The note is stored as a separate
-//! record, because the lead's own record has no spare field: the fingerprint is compared with those
-//! of other requests, and the checkpoint is passed to the next leader.
+//! With `at_most_once`, the leader writes the note after its claim and before its work. Any other
+//! lead that can block its key leaves that to a worker thread: see `delayed_note.rs`.
+//!
+//! The note is stored as a separate record, because the lead's own record has no spare field: the
+//! fingerprint is compared with those of other requests, and the checkpoint is passed to the next
+//! leader.
 //!
 //! | the lead | its note |
 //! |-|-|
@@ -22,6 +25,28 @@ use crate::store::{Claim, Claimed, Held, RecordKey, Release, Store, Token};
 /// The lease of a note. If the lead's record is deleted and its note is left behind, this lease
 /// limits the note's lifetime.
 const MAX_AGE: Duration = Duration::from_secs(366 * 24 * 3600);
+
+/// What happens to the note of a settled lead: see the table above.
+#[derive(Clone, Copy)]
+pub(super) enum NoteEnd {
+    Keep,
+    Expire(Duration),
+    Delete(Timing),
+    /// The leader took over from a lost one. If its own write of the note failed, the lost leader's
+    /// note is still stored, so the note is deleted regardless of its token.
+    Evict(Timing),
+}
+
+impl NoteEnd {
+    pub fn of(lead: &SettledLead<'_>) -> Self {
+        match lead.settlement {
+            Settlement::Abandoned => Self::Keep,
+            Settlement::Completed(response, ttl) if is_undecided(response) => Self::Expire(ttl),
+            Settlement::Completed(..) if lead.has_recovered => Self::Evict(lead.timing),
+            Settlement::Completed(..) | Settlement::Cancelled => Self::Delete(lead.timing),
+        }
+    }
+}
 
 pub(super) struct RequestNote {
     text: Arc<str>,
@@ -49,15 +74,13 @@ impl RequestNote {
         let _ = self.sent.set(notes.try_call(&key, lease, write).flatten());
     }
 
-    /// Deletes the note or shortens its lease, according to the table in the module documentation.
-    /// The note must have been sent to the store.
-    pub fn finish(&self, notes: &Notes, lead: &SettledLead<'_>) {
-        let key = Notes::key_of(lead.key);
-        let token = lead.held.token;
+    /// Deletes the note or shortens its lease. The note must have been sent to the store.
+    pub fn finish(&self, notes: &Notes, record: &RecordKey, token: Token, end: NoteEnd) {
+        let key = Notes::key_of(record);
         let held = self.sent.get().copied().flatten().map(|epoch| Held { token, epoch });
-        match lead.settlement {
-            Settlement::Abandoned => {}
-            Settlement::Completed(response, ttl) if is_undecided(response) => {
+        match end {
+            NoteEnd::Keep => {}
+            NoteEnd::Expire(ttl) => {
                 if let Some(held) = held {
                     let lease = Some(ttl.min(MAX_AGE));
                     let _ = notes.try_call(&key, None, |store, deadline| {
@@ -65,10 +88,8 @@ impl RequestNote {
                     });
                 }
             }
-            // This leader took over from a lost one. If its own write of the note failed, the lost
-            // leader's note is still stored, so the note is evicted regardless of its token.
-            Settlement::Completed(..) if lead.has_recovered => notes.evict(lead.key, lead.timing),
-            Settlement::Completed(..) | Settlement::Cancelled => {
+            NoteEnd::Evict(timing) => notes.evict(record, timing),
+            NoteEnd::Delete(timing) => {
                 let delete = |store: &dyn Store, deadline| match held {
                     Some(held) => {
                         let cancel = Release::Cancel { successor: false, keep: Duration::ZERO };
@@ -76,7 +97,7 @@ impl RequestNote {
                     }
                     None => store.withdraw(&key, token, deadline),
                 };
-                if lead.timing == Timing::Deferred || notes.try_call(&key, None, delete).is_none() {
+                if timing == Timing::Deferred || notes.try_call(&key, None, delete).is_none() {
                     notes.withdraw_later(key, token);
                 }
             }

@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
 
-use super::{AppResponse, Content, grpc, is_event_stream};
+use super::{AppResponse, Content, OnDoubt, grpc, is_event_stream};
 use crate::error::{Error, ErrorKind};
 use crate::http::call::HttpCall;
 use crate::http::headers::{KEEP, NO, is_grpc};
@@ -163,7 +163,7 @@ impl AppResponse<'_> {
         if (shows_errors || signals.reports_error) && !signals.has_written {
             Keep::NothingHappened.into()
         } else if signals.has_failed
-            || is_broken && (self.on_doubt.at_most_once || outcome_is_at_end())
+            || is_broken && (self.on_doubt == OnDoubt::AtMostOnce || outcome_is_at_end())
         {
             Keep::MayHaveHappened.into()
         } else {
@@ -172,8 +172,7 @@ impl AppResponse<'_> {
     }
 
     /// For a request in doubt, returns whether the application declared the doubt or gave no
-    /// response of its own. In all other cases, the application has itself responded with a 5xx, so
-    /// it has finished and can be called again.
+    /// response of its own. In all other cases, the application has itself responded with a 5xx.
     pub(super) fn is_unanswered(&self) -> bool {
         let status = self.effective_status();
         let is_broken_success = matches!(self.content, Content::Broken) && status.is_success();

@@ -2,15 +2,17 @@
 //! solely according to the handler's response.
 
 use std::hash::{BuildHasher, RandomState};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::error::{Error, ErrorKind};
+use crate::http::outcome::OnDoubt;
 use crate::idempotency::{Checkpoints, Lead, LeadIn};
 
 /// Information about the current execution, which a handler finds in its request's extensions.
 ///
-/// A handler that calls several systems in sequence can store its progress. If the execution is
-/// lost, the next one resumes from there:
+/// A handler that calls several systems in sequence can store its progress. With
+/// [`at_most_once(false)`](super::Builder::at_most_once), the next execution resumes from there if
+/// this one fails or is lost:
 ///
 /// ```
 /// use http::{Request, Response};
@@ -44,6 +46,7 @@ pub struct Execution {
     /// The checkpoint of an earlier execution.
     pub checkpoint: Option<Vec<u8>>,
     target: CheckpointTarget,
+    on_doubt: OnDoubt,
 }
 
 /// Where checkpoints are stored.
@@ -58,13 +61,14 @@ enum CheckpointTarget {
 }
 
 impl Execution {
-    pub(crate) fn of(key: &str, lead: &Lead<'_>) -> Self {
+    pub(crate) fn of(key: &str, lead: &Lead<'_>, on_doubt: OnDoubt) -> Self {
         Self {
             key: key.into(),
             fence: lead.fence(),
             attempt: lead.attempt(),
             checkpoint: lead.checkpoint().map(Into::into),
             target: CheckpointTarget::Record(lead.checkpoints()),
+            on_doubt,
         }
     }
 
@@ -75,6 +79,7 @@ impl Execution {
             attempt: lead.attempt(),
             checkpoint: lead.checkpoint().map(Into::into),
             target: CheckpointTarget::Transaction,
+            on_doubt: OnDoubt::default(),
         }
     }
 
@@ -86,13 +91,23 @@ impl Execution {
         let fence = FENCE.fetch_add(1, Ordering::Relaxed) + 1;
         let random = || RandomState::new().hash_one(fence);
         let key = key.unwrap_or_else(|| format!("disabled-{:016x}{:016x}", random(), random()));
-        Self { key, fence, attempt: 1, checkpoint: None, target: CheckpointTarget::Nowhere }
+        Self {
+            key,
+            fence,
+            attempt: 1,
+            checkpoint: None,
+            target: CheckpointTarget::Nowhere,
+            on_doubt: OnDoubt::default(),
+        }
     }
 
     /// Stores a checkpoint, replacing any earlier one. If this execution is lost or its response
     /// isn't stored, the next execution finds the data in [`checkpoint`](Self::checkpoint). A
     /// checkpoint implies an effect, so the key stays bound to its payload whatever the response
     /// is.
+    ///
+    /// By default, there is no next execution after a 500 or a crash, so the process logs one
+    /// warning. Set [`at_most_once(false)`](super::Builder::at_most_once) to resume.
     ///
     /// This blocks on the store. It does nothing if keys are
     /// [`disabled`](super::Builder::disabled).
@@ -120,6 +135,9 @@ impl Execution {
 
     /// Returns the handle for writing checkpoints, or `None` if keys are disabled.
     fn record(&self) -> Result<Option<&Checkpoints>, Error> {
+        if self.on_doubt == OnDoubt::Block {
+            warn_of_blocked_retries();
+        }
         match &self.target {
             CheckpointTarget::Record(record) => Ok(Some(record)),
             CheckpointTarget::Transaction => {
@@ -129,5 +147,17 @@ impl Execution {
             }
             CheckpointTarget::Nowhere => Ok(None),
         }
+    }
+}
+
+/// Warns once per process that a checkpoint lets no failed request resume.
+fn warn_of_blocked_retries() {
+    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+    if !HAS_WARNED.swap(true, Ordering::Relaxed) {
+        log::warn!(
+            target: "onceflight",
+            "a handler stores checkpoints, but after a 500 or a crash its retries get 409 \
+             outcome-unknown; set at_most_once(false), so that they resume from the checkpoint"
+        );
     }
 }

@@ -8,6 +8,7 @@ use super::settle::whole_content;
 use super::{Execution, Idempotency, Keyed};
 use crate::error::{Error, ErrorKind};
 use crate::http::headers::{KEEP, NO};
+use crate::http::outcome::OnDoubt;
 use crate::http::outcome::settlement::SettleLead;
 use crate::http::problem::Problem;
 use crate::http::record::NOT_KEPT;
@@ -24,7 +25,7 @@ impl Idempotency {
     /// |-|-|-|
     /// | is stored: [`Keep::Response`](crate::http::Keep::Response) | commits | replays it |
     /// | is another 3xx, or a 4xx such as 402, 409 or 422 | commits | is released |
-    /// | is a 200 for a GraphQL or JSON-RPC call that failed during execution | commits | is released, or blocked for its TTL with `at_most_once` |
+    /// | is a 200 for a GraphQL or JSON-RPC call that failed during execution | commits | is blocked for its TTL, or released with `at_most_once(false)` |
     /// | is 401, 403, 404, 405, 408, 412, 421, 425, 428, 429 or a 5xx, or the handler panics | is rolled back | is unchanged; the next waiting request is executed |
     ///
     /// With `Onceflight-Keep: yes`, any response is stored. With `Retry-After`, any 4xx rolls the
@@ -60,7 +61,8 @@ impl Idempotency {
             }
             Err(problem) => return self.refuse(&to, &problem),
         };
-        match self.request(&keyed).same_thread().claim_in(&mut tx) {
+        // A lost transaction is rolled back, so its request is safe to repeat.
+        match self.request(&keyed).blocks_by_default(false).same_thread().claim_in(&mut tx) {
             Ok(BeginIn::Lead(lead)) => self.lead_in(&keyed, lead, request, tx, handler),
             Ok(BeginIn::Shared(stored) | BeginIn::Replayed(stored)) => {
                 self.replay_for(&keyed, request.method(), &stored)
@@ -94,7 +96,8 @@ impl Idempotency {
             drop(tx);
             return self.first_with(to.is_proxy.then_some(NO), &method, response);
         }
-        let unknown = self.rules.at_most_once.then(|| self.rules.unknown_record());
+        let is_at_most_once = self.on_doubt() == OnDoubt::AtMostOnce;
+        let unknown = is_at_most_once.then(|| self.rules.unknown_record());
         let mut tx_lead = TransactionLead { lead: Some(lead), tx: &mut tx, written: None, unknown };
         let carried_out = settlement.apply(&mut tx_lead);
         let written = carried_out.and_then(|()| tx_lead.written.ok_or(ErrorKind::Stale.into()));

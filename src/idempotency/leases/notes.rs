@@ -13,13 +13,14 @@
 //! for [`BACKOFF`], and the housekeeper deletes the notes that remain.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::housekeeper::{Cleanup, Housekeeper};
 use crate::error::Error;
 use crate::idempotency::auxiliary::keys::AuxRecord;
 use crate::idempotency::hook::{SettledLead, Settlement};
+use crate::idempotency::workers::pool::{Lane, OnTimer, Timer, WorkerPool};
 use crate::platform::clock::{self, Timestamp, from_now};
 use crate::platform::signals::catch_panic;
 use crate::platform::sync::Mutex;
@@ -28,12 +29,14 @@ use crate::store::{RecordKey, Store, Token, Undecided};
 const TIMEOUT: Duration = Duration::from_millis(250);
 const BACKOFF: Duration = Duration::from_secs(5);
 
+#[derive(Clone)]
 pub(crate) struct Notes {
     store: Arc<dyn Store>,
     store_timeout: Duration,
+    pool: WorkerPool,
     housekeeper: Arc<Housekeeper>,
     /// For each server, the time until which calls that concern notes are skipped.
-    backoff_until: Mutex<HashMap<u64, Timestamp>>,
+    backoff_until: Arc<Mutex<HashMap<u64, Timestamp>>>,
 }
 
 /// Which thread deletes a note.
@@ -51,11 +54,28 @@ impl Notes {
     pub(super) fn new(
         store: &Arc<dyn Store>,
         store_timeout: Duration,
+        pool: &WorkerPool,
         housekeeper: &Arc<Housekeeper>,
     ) -> Self {
         let store = Arc::clone(store);
         let housekeeper = Arc::clone(housekeeper);
-        Self { store, store_timeout, housekeeper, backoff_until: Mutex::default() }
+        Self {
+            store,
+            store_timeout,
+            pool: pool.clone(),
+            housekeeper,
+            backoff_until: Arc::default(),
+        }
+    }
+
+    /// Returns a timer of the table, for a note that is written later.
+    pub fn timer(&self, callback: Weak<dyn OnTimer>) -> Timer {
+        Timer::new(&self.pool, callback)
+    }
+
+    /// Runs a note's store calls on a worker thread.
+    pub fn spawn(&self, task: impl FnOnce() + Send + 'static) {
+        self.pool.run(Lane::Note, task);
     }
 
     /// Returns whether an operator could read a note from this store after a crash.

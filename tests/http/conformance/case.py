@@ -1,5 +1,6 @@
 """What the cases share."""
 
+import functools
 import json
 import random
 import threading
@@ -35,7 +36,7 @@ TOGETHER = [
     {"max_in_flight": 1},
 ]
 
-__all__ = ["Answer", "Case", "PATIENCE", "World", "needs"]
+__all__ = ["Answer", "Case", "PATIENCE", "World", "needs", "with_and_without_repeats"]
 
 
 class World:
@@ -80,20 +81,38 @@ def needs(*features):
     return mark
 
 
+def with_and_without_repeats(case):
+    """Runs a case on the default servers, and again on servers with the option `repeats`, if they have it."""
+
+    @functools.wraps(case)
+    def run(self):
+        for self.repeats in [False, True] if self.has("repeats") else [False]:
+            self.choose_key_and_path()
+            with self.subTest(repeats=self.repeats):
+                case(self)
+
+    return run
+
+
 class Case(unittest.TestCase):
     """A path of its own, and ways to send requests to it."""
 
     world = None
     maxDiff = None
+    repeats = False
+    """Whether this case's servers execute a request again after an unknown outcome."""
 
     def setUp(self):
         for feature in self.needs:
             if not self.has(feature):
                 self.skipTest(f"no {feature}")
-        self.key = uuid.uuid4().hex
-        self.path = f"/{self._testMethodName}/{self.key[:8]}"
+        self.choose_key_and_path()
         self.threads = ThreadPoolExecutor(64)
         self.addCleanup(self.threads.shutdown)
+
+    def choose_key_and_path(self):
+        self.key = uuid.uuid4().hex
+        self.path = f"/{self._testMethodName}/{self.key[:8]}"
 
     origin = property(lambda self: self.world.origin)
     store = property(lambda self: self.world.store)
@@ -129,7 +148,10 @@ class Case(unittest.TestCase):
         if self.differs(Difference.FAILURE_BLOCKS):  # then these change nothing
             options = {name: value for name, value in options.items() if name not in ("hold", "at_most_once")}
         row = next((row for row in TOGETHER if options and options.items() <= row.items()), options)
-        return self.world.shared({name: value for name, value in row.items() if self.has(name)})
+        return self.world.shared(self.with_policy({name: value for name, value in row.items() if self.has(name)}))
+
+    def with_policy(self, options):
+        return {**options, "repeats": True} if self.repeats else options
 
     def other_server(self):
         """Another process than `server()`, which answers a usual request alike."""
@@ -138,7 +160,7 @@ class Case(unittest.TestCase):
     def own_server(self, **options):
         """One of this case's own, to be killed."""
         self.require(options)
-        return self.world.start(options)
+        return self.world.start(self.with_policy(options))
 
     def freeze(self, server):
         """Stops it until it is thawed, and not in the middle of a renewal: nobody else could write then."""

@@ -12,7 +12,7 @@ class Difference(Enum):
     COOKIES_IDENTIFY_CALLER = "Cookies identify a caller without the header.", "docs/reference/callers.md#in-the-proxy"
     DELETES_SESSIONS = "A retry with a deleted session gets 409.", "docs/reference/callers.md#when-the-session-changes"
     EVERY_WRITE_NEEDS_KEY = "The view requires a key.", "docs/reference/once.md#options"
-    FAILURE_BLOCKS = "A failure blocks the key.", "docs/reference/once.md#options"
+    FAILURE_BLOCKS = "A key that a failure has blocked does not expire.", "docs/reference/once.md#options"
     FAILURE_NOT_SHARED = "A follower gets only stored responses.", "docs/reference/once.md#what-each-outcome-does"
     KEY_IS_OPTIONAL = "An undecorated view honours a key, but needs none.", "docs/reference/once.md#options"
     NO_CORS = "The application adds the CORS headers.", "docs/http.md#cors"

@@ -39,7 +39,7 @@ HTTP_1_1 = "keep_alive chunks"  # wsgiref implements only HTTP/1.0.
 
 VIEW = PYTHON.without(
     "checkpoints created_then_ok disabled docs endless_lease fences keep max_in_flight max_request"
-    " payload_field retry_after_ms strict strip"
+    " payload_field repeats retry_after_ms strict strip"
 ).differing(Difference.FAILURE_BLOCKS, Difference.FAILURE_NOT_SHARED, Difference.COMPARES_GATEWAY_COOKIES)
 ONCE = VIEW.without("optional").differing(Difference.EVERY_WRITE_NEEDS_KEY)
 DJANGO_ONCE = ONCE.without("repeated_cookie").differing(Difference.DELETES_SESSIONS, Difference.COMMITS_WITH_RESPONSE)

@@ -4,7 +4,7 @@
 |-|-|
 | replayed | gets this response again |
 | free | is executed as a first attempt, with any payload |
-| unknown | is executed as another attempt, or gets 409 with at_most_once. Another payload is rejected |
+| unknown | gets 409, or is executed as another attempt with `repeats`. Another payload is rejected |
 
 A row without a request uses the default at the top of the file. Each character of a response body is one byte.
 """
@@ -13,8 +13,7 @@ import json
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from case import Answer, Case, needs
-from differences import Difference
+from case import Answer, Case, needs, with_and_without_repeats
 
 FILE = json.loads(Path(__file__).with_name("answers.json").read_text())
 
@@ -33,34 +32,37 @@ def one_of_each_kind():
 
 
 class Answers(Case):
+    @with_and_without_repeats
     def test_what_becomes_of_the_key(self):
-        self.each(self.rows(), self.server(), at_most_once=self.differs(Difference.FAILURE_BLOCKS))
+        self.each(self.rows_of_unknown_outcomes() if self.repeats else self.rows(), self.server())
 
     @needs("at_most_once")
     def test_what_becomes_of_the_key_at_most_once(self):
-        """The option affects only unknown outcomes, so one row of each other outcome is enough."""
-        rows = self.rows()
-        others = [next(row for row in rows if row["key"] == key) for key in ("replayed", "free")]
-        chosen = others + [row for row in rows if row["key"] == "unknown"]
-        self.each(chosen, self.server(at_most_once=True), at_most_once=True)
+        self.each(self.rows_of_unknown_outcomes(), self.server(at_most_once=True))
 
     @needs("trailers")
     def test_what_becomes_of_the_key_after_trailers(self):
         rows = self.rows(with_trailers=True)
         self.each(rows, self.server())
         self.key += "-at-most-once"
-        self.each(rows, self.server(at_most_once=True), at_most_once=True)
+        self.each(rows, self.server(at_most_once=True))
+
+    def rows_of_unknown_outcomes(self):
+        """The options affect only unknown outcomes, so one row of each other outcome is enough."""
+        rows = self.rows()
+        others = [next(row for row in rows if row["key"] == key) for key in ("replayed", "free")]
+        return others + [row for row in rows if row["key"] == "unknown"]
 
     def rows(self, with_trailers=False):
         rows = one_of_each_kind() if self.world.is_brief else FILE["answers"]
         return [row for row in rows if ("trailers" in row["answer"]) == with_trailers]
 
-    def each(self, rows, server, at_most_once=False):
+    def each(self, rows, server):
         for number, row in enumerate(rows):
             with self.subTest(row["why"]):
-                self.becomes(row, f"{self.key}-{number}", server, at_most_once)
+                self.becomes(row, f"{self.key}-{number}", server)
 
-    def becomes(self, row, key, server, at_most_once):
+    def becomes(self, row, key, server):
         request, answer = row.get("request", FILE["request"]), row["answer"]
         url = urlsplit(request["url"])
         headers = [("Host", url.netloc), ("X-Forwarded-Proto", url.scheme), ("Content-Type", request["type"])]
@@ -87,7 +89,7 @@ class Answers(Case):
             self.attempts(url.path, 1, 1)
         else:
             self.refused(post("?another=payload"), 422, "key-reused")
-            if at_most_once:
+            if not self.repeats:
                 self.refused(post(), 409, "outcome-unknown")
                 self.executed(1, url.path)
             else:

@@ -6,6 +6,8 @@ LEASE = 400  # milliseconds; one that is waited for
 
 
 class Checkpoints(Case):
+    repeats = True
+
     def leave(self, text, *, late=False, **more):
         """A request whose handler leaves a checkpoint before it asks the origin, or after."""
         return self.post(headers=[("x-leave-late" if late else "x-leave", text)], **more)

@@ -1,6 +1,8 @@
 """What is answered again, and what isn't: items 30 to 38."""
 
-from case import BODY, Answer, Case, needs
+import time
+
+from case import BODY, PATIENCE, Answer, Case, needs, with_and_without_repeats
 from differences import Difference
 
 BYTES = bytes(range(256))
@@ -129,6 +131,7 @@ class Outcomes(Case):
             first = self.post(path)
             self.replays(self.post(path), first)
 
+    @with_and_without_repeats
     def test_35_an_application_decides_for_one_response(self):
         for status, keep, attempts in [
             (201, b"no", [1, 1]),
@@ -140,7 +143,7 @@ class Outcomes(Case):
             with self.subTest(status=status, keep=keep):
                 path = f"{self.path}/{keep.decode().split()[-1]}"
                 self.origin.answers(path, Answer(status, [(b"Onceflight-Keep", keep)]))
-                if keep == b"unknown" and self.differs(Difference.FAILURE_BLOCKS):
+                if keep == b"unknown" and not self.repeats:
                     self.told(self.post(path))
                     self.is_blocked(path)
                     continue
@@ -174,6 +177,7 @@ class Outcomes(Case):
 
     @needs("keep")
     def test_35_each_status_can_be_told_otherwise(self):
+        self.repeats = True
         server = self.server(keep={"402": "nothing", "404": "response", "409": "maybe", "500": "response"})
         for status, executions in [(402, 2), (404, 1), (409, 2), (500, 1)]:
             with self.subTest(status=status):
@@ -183,14 +187,15 @@ class Outcomes(Case):
                     self.told(self.post(path, at=server), status=status, replayed=again)
                 self.executed(executions, path)
 
-    def test_36_a_failure_is_executed_again_as_another_attempt(self):
+    @with_and_without_repeats
+    def test_36_a_failure_blocks_its_key_or_is_executed_again(self):
         for status in self.some(MAYBE):
             with self.subTest(status=status):
                 path = f"{self.path}/{status}"
                 self.origin.answers(path, Answer(status), Answer(status), Answer(201))
                 self.told(self.post(path), status=status)
                 self.problem(self.post(path, body=b"another payload"), 422, "key-reused")
-                if self.differs(Difference.FAILURE_BLOCKS):
+                if not self.repeats:
                     self.is_blocked(path)
                     continue
                 self.told(self.post(path), status=status)
@@ -199,11 +204,12 @@ class Outcomes(Case):
                 self.replays(self.post(path), third)
                 self.attempts(path, 1, 2, 3)
 
+    @with_and_without_repeats
     def test_36_a_refusal_after_a_lost_attempt_frees_nothing(self):
         """Else a card is charged, its answer is lost, the retry is declined, and another card is charged, too."""
         self.origin.answers(self.path, Answer(hangs_up=True), Answer(402), Answer(201))
         self.told(self.post(body=b"card A"), status=502)
-        if self.differs(Difference.FAILURE_BLOCKS):
+        if not self.repeats:
             self.problem(self.post(body=b"card B"), 422, "key-reused")
             return self.is_blocked(body=b"card A")
         self.told(self.post(body=b"card A"), status=402)
@@ -212,6 +218,20 @@ class Outcomes(Case):
         self.told(third, body=b"execution 3")
         self.replays(self.post(body=b"card A"), third)
         self.attempts(self.path, 1, 2, 3)
+
+    @needs("repeats")
+    def test_36_a_blocked_key_expires_with_the_ttl(self):
+        """A server that lacks the option blocks a key until an operator decides."""
+        server = self.server(ttl_ms=0)
+        failures = [Answer(500), Answer(headers=[(b"x-then", b"panic")])] if self.has("panics") else [Answer(500)]
+        for failure in failures:
+            self.choose_key_and_path()
+            self.origin.answers(self.path, failure, Answer(201))
+            self.assertTrue(self.has_crashed(lambda: self.post(at=server)))
+            deadline = time.monotonic() + PATIENCE
+            while (reply := self.post(at=server)).status == 409 and time.monotonic() < deadline:
+                pass  # The rejection is still stored within its last millisecond.
+            self.told(reply, body=b"execution 2")
 
     @needs("hold")
     def test_36_or_held_by_policy(self):
@@ -234,6 +254,7 @@ class Outcomes(Case):
             self.told(self.post(path, at=server), status=status)
             self.told(self.post(path, at=server), body=b"execution 2")
 
+    @with_and_without_repeats
     def test_36_a_failure_is_shared_with_those_who_wait(self):
         """Nothing tells when a request has begun to wait. So more and more refused ones follow it, until one had."""
         for status in [429, 500]:
@@ -251,7 +272,7 @@ class Outcomes(Case):
                 failed = [reply for reply in replies if reply.status == status]
                 self.assertEqual(sum(not reply.replayed for reply in failed), 1)
                 self.assertTrue(all(reply.header("x-why") == "tired" for reply in failed))
-                if self.differs(Difference.FAILURE_NOT_SHARED):
+                if self.differs(Difference.FAILURE_NOT_SHARED) or status == 500 and not self.repeats:
                     others = [reply.status for reply in replies if reply.status != status]
                     self.assertEqual(others, [201 if status == 429 else 409] * 3)
                     break
@@ -261,10 +282,11 @@ class Outcomes(Case):
                 self.fail(f"nobody was told {status} by another's execution")
 
     @needs("panics")
+    @with_and_without_repeats
     def test_37_a_handler_that_panics_has_maybe_happened(self):
         self.origin.answers(self.path, Answer(headers=[(b"x-then", b"panic")]), Answer(201))
         self.assertTrue(self.has_crashed(self.post))
-        if self.differs(Difference.FAILURE_BLOCKS):
+        if not self.repeats:
             return self.is_blocked()
         second = self.post()
         self.told(second, body=b"execution 2")
@@ -272,6 +294,7 @@ class Outcomes(Case):
         self.attempts(self.path, 1, 2)
 
     @needs("panics")
+    @with_and_without_repeats
     def test_37_those_who_wait_take_over_one_by_one(self):
         self.origin.answers(self.path, Answer(headers=[(b"x-then", b"panic")]), Answer(201))
         with self.origin.holding(self.path):
@@ -280,7 +303,7 @@ class Outcomes(Case):
         lost = [reply for reply in waiting if self.has_crashed(reply.result)]
         told = [reply.result() for reply in waiting if reply not in lost]
         self.assertEqual((len(lost), len(told)), (1, 7))
-        if self.differs(Difference.FAILURE_BLOCKS):
+        if not self.repeats:
             self.assertEqual({reply.status for reply in told}, {409})
             return self.is_blocked()
         self.assertEqual({reply.body for reply in told}, {b"execution 2"})
@@ -294,10 +317,11 @@ class Outcomes(Case):
         self.problem(self.post(at=server), 409, "outcome-unknown")
         self.executed(1)
 
+    @with_and_without_repeats
     def test_37_an_origin_that_hangs_up_has_maybe_happened(self):
         self.origin.answers(self.path, Answer(hangs_up=True), Answer(201))
         self.told(self.post(), status=502)
-        if self.differs(Difference.FAILURE_BLOCKS):
+        if not self.repeats:
             return self.is_blocked()
         self.told(self.post(), body=b"execution 2")
         self.attempts(self.path, 1, 2)

@@ -1,7 +1,6 @@
 """Several at once, and processes that die: items 18 to 29."""
 
-from case import Answer, Case, needs
-from differences import Difference
+from case import Answer, Case, needs, with_and_without_repeats
 from client import dial, raw
 
 LEASE = 400  # milliseconds; one that is waited for
@@ -106,6 +105,7 @@ class Progress(Case):
         self.executed(1)
 
     @needs("lasting")
+    @with_and_without_repeats
     def test_24_a_dead_process_holds_its_key_no_longer_than_its_lease(self):
         mortal, other = self.own_server(lease_ms=LEASE), self.server()
         with self.origin.holding(self.path):
@@ -113,7 +113,7 @@ class Progress(Case):
             self.origin.wait_for(self.path, 1)
             mortal.kill()
             self.assertIsNotNone(lost.exception())
-        if self.differs(Difference.FAILURE_BLOCKS):
+        if not self.repeats:
             return self.is_blocked(at=other)
         self.told(self.post(at=other), body=b"execution 2")
         self.told(self.post(at=other), replayed=True, body=b"execution 2")
@@ -134,9 +134,10 @@ class Progress(Case):
         self.executed(1)
 
     @needs("lasting")
+    @with_and_without_repeats
     def test_26_a_late_leader_changes_nothing(self):
         """It was frozen, and another took over. Its client has what it did; everybody else what is kept."""
-        if self.differs(Difference.FAILURE_BLOCKS):
+        if not self.repeats:
             return self.nobody_takes_over()
         late, other = self.own_server(lease_ms=LEASE), self.server()
         with self.origin.holding(self.path):

@@ -3,8 +3,7 @@
 import http.client
 import threading
 
-from case import BODY, HOST, PATIENCE, Answer, Case, needs
-from differences import Difference
+from case import BODY, HOST, PATIENCE, Answer, Case, needs, with_and_without_repeats
 
 KINDS = [b"text/event-stream", b"application/x-ndjson", b"text/plain"]
 WORDS = [b"data: %d\n\n" % number for number in range(40)]
@@ -71,10 +70,11 @@ class Streams(Case):
         self.executed(1)
 
     @needs("streams")
-    def test_truncated_event_stream_is_executed_again(self):
+    @with_and_without_repeats
+    def test_truncated_event_stream_blocks_its_key_or_is_executed_again(self):
         self.begin(KINDS[1], [None])
         self.goes_on.set()
-        if self.differs(Difference.FAILURE_BLOCKS):
+        if not self.repeats:
             self.problem(self.outcome(), 409, "outcome-unknown")
         else:
             self.told(self.outcome(), body=b"execution 2")

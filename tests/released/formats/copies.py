@@ -125,7 +125,9 @@ class Checks:
 
     def test_lost_request_is_taken_over_despite_its_copy(self) -> None:
         for key, caller in LOST.items():
-            self.assert_is_executed_once(key, caller)
+            self.assertEqual(self.post(key, caller), "409 outcome-unknown")
+            self.assertEqual(self.post(key, caller, at_most_once=False), "201 new")
+            self.assertEqual(self.post(key, caller, "repeated"), "201 new")
 
     def test_lost_at_most_once_request_is_not_repeated(self) -> None:
         for key, caller in BLOCKED.items():
