@@ -7,7 +7,6 @@ from enum import Enum, unique
 class Difference(Enum):
     """Each value has a summary and the section that documents it. ``scripts/check_docs.py`` checks the links."""
 
-    COMMITS_WITH_RESPONSE = "The rows and the response commit together.", "docs/reference/once.md#transactions"
     COMPARES_GATEWAY_COOKIES = "A load balancer's cookies can be compared.", "docs/appendix/http.md#guests-cookies"
     COOKIES_IDENTIFY_CALLER = "Cookies identify a caller without the header.", "docs/reference/callers.md#in-the-proxy"
     DELETES_SESSIONS = "A retry with a deleted session gets 409.", "docs/reference/callers.md#when-the-session-changes"

@@ -42,7 +42,7 @@ VIEW = PYTHON.without(
     " payload_field repeats retry_after_ms strict strip"
 ).differing(Difference.FAILURE_BLOCKS, Difference.FAILURE_NOT_SHARED, Difference.COMPARES_GATEWAY_COOKIES)
 ONCE = VIEW.without("optional").differing(Difference.EVERY_WRITE_NEEDS_KEY)
-DJANGO_ONCE = ONCE.without("repeated_cookie").differing(Difference.DELETES_SESSIONS, Difference.COMMITS_WITH_RESPONSE)
+DJANGO_ONCE = ONCE.without("repeated_cookie").differing(Difference.DELETES_SESSIONS)
 PLAIN_VIEW = VIEW.differing(Difference.KEY_IS_OPTIONAL)
 
 PROFILES = {
