@@ -126,9 +126,9 @@ def pay_behind_password(wsgi_principal, asgi_principal, sessions):
 
 
 def check_site_wide_password(sessions):
-    """Checks the guide's warning about Basic authentication, and runs its remedy."""
+    """Checks that users behind one password read only their own responses, and runs the guide's principals."""
     responses = pay_behind_password(wsgi.django_user, asgi.django_user, sessions)
-    assert responses == ["ada paid 7", *["ada paid 7 again"] * 3] * 2, responses
+    assert responses == ["ada paid 7", "ada paid 7 again", "carried-out", "carried-out"] * 2, responses
 
     remedy = {}
     exec(block_of("wsgi-asgi.md", "python", "# principals.py"), remedy)
