@@ -26,6 +26,7 @@ DEFAULTS: Dict[str, Any] = {
     "LOGIN_PAGES": None,
     "IGNORE_FIELDS": (),
     "UNIQUE_KEYS": False,
+    "UNIQUE_ACROSS_TENANTS": False,
     "DOCUMENT": None,
 }
 
@@ -49,6 +50,7 @@ def database() -> str:
 @lru_cache(maxsize=1)
 def options() -> Options:
     values = {name.lower(): value for name, value in setting_values().items()}
+    del values["unique_across_tenants"]
     try:
         check_dialect(connections[values.pop("database")].vendor)
         if isinstance(values["document"], str):

@@ -3,10 +3,12 @@ from typing import Any, List, Tuple
 from django.db import migrations, models
 
 from ..tables import create
+from ..tenants import without_public_schema
 
 
 def create_tables(_: Any, editor: Any) -> None:
-    create(editor.connection.alias)
+    with without_public_schema():
+        create(editor.connection.alias)
 
 
 class Migration(migrations.Migration):
