@@ -29,6 +29,7 @@ import onceflight.fastapi
 import onceflight.flask
 from onceflight import asgi, wsgi
 from onceflight._once import responses
+from onceflight._once.accounts import Accounts
 from onceflight._once.bodies import Body
 from onceflight._once.callers import caller_of
 from onceflight._once.naming import Head, NamedRequest
@@ -276,10 +277,13 @@ def test_who_receives_a_stored_response(tmp_path, app, policy, place):
         assert (shop.buy(client, "ada"), shop.sales) == (REPLAY, 1), "no rejection has changed the record"
 
 
+@contextlib.contextmanager
 def storing(digests):
-    if digests == "all":
-        return contextlib.nullcontext()
-    return mock.patch.object(Reader, "digests", return_value=BASIC_DIGESTS)
+    with contextlib.ExitStack() as patches:
+        if digests == "basic":
+            patches.enter_context(mock.patch.object(Reader, "digests", return_value=BASIC_DIGESTS))
+            patches.enter_context(mock.patch.object(Accounts, "encode", return_value=""))
+        yield
 
 
 @pytest.mark.parametrize("policy", POLICIES)

@@ -130,7 +130,8 @@ class DjangoShop(Shop):
 
         def view(request, order):
             file = request.FILES.get("note")
-            self.notes.append(file.read() if file else request.POST.get("note", "").encode() or request.body)
+            text = request.body if request.content_type == TEXT else request.POST.get("note", "").encode()
+            self.notes.append(file.read() if file else text)
             return HttpResponse()
 
         view.csrf_exempt = not parses_early
@@ -199,14 +200,50 @@ SERVER_STREAMS = {
     ("framework", "server"),
     [(FlaskShop, "gunicorn"), (FlaskShop, "gevent"), *((DjangoShop, server) for server in SERVER_STREAMS)],
 )
-def test_a_body_that_an_outer_middleware_has_consumed_differs_from_a_lost_one(tmp_path, framework, server):
+def test_a_body_that_an_outer_middleware_has_consumed_differs_from_a_lost_one(tmp_path, caplog, framework, server):
     shop = framework(tmp_path, "client key")
     assert shop.post(TEXT, stream=SERVER_STREAMS[server](b"")) == INCOMPLETE
-    for _ in range(2):
+    for content_type in TEXT, UPLOAD:
         stream = SERVER_STREAMS[server](NOTE)
         assert stream.read(len(NOTE)) == NOTE
-        assert shop.post(TEXT, stream=stream) == ACCEPTED
-    assert shop.notes == [b""]
+        caplog.clear()
+        assert shop.post(content_type, stream=stream, length=len(NOTE)) == (500, None)
+        assert "must put the body back" in caplog.text
+    assert shop.post(TEXT, stream=io.BytesIO(NOTE)) == ACCEPTED
+    assert shop.notes == [NOTE]
+
+
+def consume_body(get_response):
+    return lambda request: request.read() and get_response(request)
+
+
+def test_a_django_middleware_that_consumes_the_body_is_an_error(tmp_path, caplog):
+    shop = DjangoShop(tmp_path, "client key")
+    shop.middleware = [f"{__name__}.consume_body"]
+    assert shop.post(TEXT) == (500, None)
+    assert "request.body in Django" in caplog.text
+
+
+def test_a_flask_hook_may_read_the_body_but_not_consume_it(tmp_path, caplog):
+    shop = FlaskShop(tmp_path, "client key")
+    readers = [lambda: flask.request.stream.read(), lambda: flask.request.get_data()]
+
+    @shop.app.before_request
+    def read_body():
+        assert readers.pop(0)() == NOTE
+
+    assert shop.post(TEXT) == (500, None)
+    assert "request.get_data() in Flask" in caplog.text
+    assert shop.post(TEXT) == ACCEPTED
+    assert shop.notes == [NOTE]
+
+
+@WSGI_SHOPS
+@pytest.mark.parametrize(("content_type", "body"), [(UPLOAD, b"--b--\r\n"), (TEXT, b"")])
+def test_an_empty_payload_is_not_taken_for_a_consumed_one(tmp_path, framework, content_type, body):
+    shop = framework(tmp_path, "client key")
+    with mock.patch.dict(BODIES, {content_type: body}):
+        assert shop.post(content_type) == ACCEPTED
 
 
 def test_a_full_disk_is_not_blamed_on_the_client(tmp_path):

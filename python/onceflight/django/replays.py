@@ -13,12 +13,12 @@ from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
 from .._http.rules import REPLAYED, Answer
-from .._once import responses
+from .._once import browser_state, responses
 from .._once.naming import NamedRequest
 from .._once.polls import Rejection
 from .._once.records import StoredResponse
 from . import pages
-from .users import user_id_of
+from .users import note_view_user, user_id_of
 
 REPLAY = "_onceflight_replay"
 """The request attribute that holds the `Replay`."""
@@ -76,6 +76,8 @@ class Replay:
             # A customer who was logged out must learn that the order exists. After a redirect to the login, the
             # customer would order again.
             keeps_response = REPLAYED in self._answer.headers or not 300 <= response.status_code < 400
+        if self.is_permitted and not keeps_response and self._named.session_changes:
+            browser_state.change_session(self._request.session, self._named.session_changes)
         return response if keeps_response else pages.to_response(self._request, self._answer)
 
     def _check_user(self) -> None:
@@ -84,6 +86,7 @@ class Replay:
         The answer itself is replaced, so that ``finish`` can't restore another user's response.
         """
         self._named.reader.user = user_id_of(getattr(self._request, "user", None)) or ""
+        note_view_user(self._request, self._named)
         self._answer = responses.replay(self._named, self._stored)
 
     def _check_permissions(self) -> Optional[HttpResponseBase]:

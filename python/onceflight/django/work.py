@@ -24,7 +24,7 @@ from .isolation import read_defeats_locks
 from .late_begin import LateBegin, begin_with_lock
 from .patches import wrapped
 from .reload import reload_users
-from .users import unload_session_user, user_id_of
+from .users import note_view_user, unload_session_user, user_id_of
 from .writes import WriteTracker
 
 
@@ -60,10 +60,13 @@ class DjangoWork(Work):
     def reach_view(self, request: HttpRequest) -> None:
         """Records that the request has passed the decorators above ``@once``, which may have set its user."""
         # A replay ends at the outermost of several wrappers, so only the user at that wrapper can be compared.
-        if not self.has_reached_view and self.request.initial_digest is not None:
+        if self.has_reached_view:
+            return
+        note_view_user(request, self.request)
+        if self.request.initial_digest is not None:
             self.request.reader.user = user_id_of(getattr(request, "user", None)) or ""
         # The decorators run for each retry anyway, so their writes are no reason to keep the view from running again.
-        if not self.has_reached_view and self.transaction is not None:
+        if self.transaction is not None:
             self.transaction.forget_writes()
         self.has_reached_view = True
 
