@@ -2,7 +2,7 @@
 
 import contextlib
 import json
-from ctypes import addressof, byref, c_uint64, c_void_p, sizeof
+from ctypes import addressof, byref, c_size_t, c_uint64, c_void_p, sizeof
 
 import wsgi_target
 

@@ -61,6 +61,7 @@ impl Client {
 }
 
 /// One request passing through the middleware.
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Call {
     pub client: Arc<Client>,
     pub options: Options,
