@@ -33,6 +33,8 @@ pub(crate) struct OperationName {
     pub key: String,
     /// The payload's fingerprint, followed by the reader mark.
     pub fingerprint: Vec<u8>,
+    /// Whether this is also the caller's own name, because nothing identifies the caller.
+    pub is_own: bool,
 }
 
 impl Rules {
@@ -57,7 +59,8 @@ impl Rules {
         }
         let mark = self.reader(received);
         let fingerprint = [&own.fingerprint.as_bytes()[..], mark.as_ref().map_or(&[][..], |it| it)];
-        OperationName { scope, key: name, fingerprint: fingerprint.concat() }
+        let is_own = scope == own.scope && name == own.key && received.caller.is_none();
+        OperationName { scope, key: name, fingerprint: fingerprint.concat(), is_own }
     }
 
     /// Returns the caller's reader mark, or `None` if it has no credentials.
