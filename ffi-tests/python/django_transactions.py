@@ -1,6 +1,8 @@
 """Tests of a view's own transactions, errors after a write, and users under a lock. django_cases.py runs them."""
 
+import pickle
 from contextlib import suppress
+from copy import deepcopy
 from functools import wraps
 from unittest import mock
 
@@ -19,6 +21,7 @@ from shop.models import Order
 from onceflight import InvalidArgument, NothingHappened
 from onceflight._once.records import Records
 from onceflight.django import decide, once, unknown_outcomes
+from onceflight.django.reload import STORED_VALUES
 
 
 def atomic_requests():
@@ -211,3 +214,23 @@ class UsersUnderLocks(once_cases.Views):
 
         user = self.seen_by_view(change_user)
         self.assertEqual((user.is_staff, user.last_name), (False, "spent"))
+
+    def test_a_pickle_or_a_deep_copy_has_no_stored_values(self):
+        def log_in(request):
+            request.user = User(username="bob", password="a hash", last_name=memoryview(b"binary"))
+            request.user.password = request.user.last_name = ""
+
+        user = self.seen_by_view(log_in)
+        self.assertEqual(getattr(user._state, STORED_VALUES)["password"], "a hash")
+        self.assertNotIn(b"a hash", pickle.dumps(user))
+        self.assertFalse(getattr(deepcopy(user)._state, STORED_VALUES))
+
+    def test_a_views_own_users_are_not_tracked(self):
+        def view(request, number):
+            users.append(User())
+            return self.respond("", 200)
+
+        users = []
+        self.pay(self.route(once(lock="wallet")(view)))
+        self.assertFalse(hasattr(users[0]._state, STORED_VALUES))
+        self.assertEqual(self.seen_by_view(lambda request: request.user.pk).last_name, "spent")

@@ -27,7 +27,7 @@ class OnceflightConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from . import database, failures, reload
+        from . import database, failures
         from .tables import after_migration
 
         # Like {% csrf_token %}, the tag needs no {% load %}.
@@ -35,7 +35,6 @@ class OnceflightConfig(AppConfig):
             Engine.default_builtins.append(TAGS)
         failures.patch_template_backends()
         database.manage_checkpoints()
-        reload.track_users()
         post_migrate.connect(after_migration, sender=self)
         register(check_settings)
 

@@ -1,13 +1,15 @@
 """Reloads a user that was loaded before its request acquired a lock, because the previous holder may have changed it.
 
 A middleware may have set a field without saving it, for example to withdraw a privilege. To keep such changes, each
-user remembers the values that it was loaded or saved with.
+user remembers the values that it was loaded or saved with. A view starts after the reload, so its own users don't.
 """
 
 from __future__ import annotations
 
+from contextlib import contextmanager
+from contextvars import ContextVar
 from copy import deepcopy
-from typing import Any, Collection, Dict, Optional
+from typing import Any, Collection, Dict, Iterator, Optional, Tuple
 
 from django.apps import apps
 from django.db.models import Model
@@ -22,6 +24,15 @@ USER_ATTRIBUTES = ("user", "_cached_user", "_acached_user")
 STORED_VALUES = "onceflight_stored_values"
 """The attribute of a user's ``_state`` that maps its fields to the values that its row had."""
 
+_has_view_started = ContextVar("onceflight_has_view_started", default=False)
+
+
+class _StoredValues(Dict[str, Any]):
+    """Is empty in a pickle or a deep copy, because it may hold a password hash that the application has cleared."""
+
+    def __reduce__(self) -> Tuple[Any, ...]:
+        return dict, ()
+
 
 def track_users() -> None:
     """Covers the user model, its proxies, and any model that a custom login may use instead."""
@@ -31,12 +42,26 @@ def track_users() -> None:
             post_save.connect(_remember_values, sender=model)
 
 
+@contextmanager
+def request_scope() -> Iterator[None]:
+    """Ends the effect of `note_view_start`, because the next request may have the same context."""
+    token = _has_view_started.set(False)
+    try:
+        yield
+    finally:
+        _has_view_started.reset(token)
+
+
+def note_view_start() -> None:
+    _has_view_started.set(True)
+
+
 def reload_users(request: HttpRequest) -> None:
     """Reloads the request's user, unless it is still lazy."""
     candidates = (_loaded(vars(request).get(name)) for name in USER_ATTRIBUTES)
     users = {id(user): user for user in candidates if isinstance(user, Model)}
     for user in users.values():
-        if hasattr(user._state, STORED_VALUES) and not user._state.adding:
+        if getattr(user._state, STORED_VALUES, None) and not user._state.adding:
             _reload(user)
 
 
@@ -62,13 +87,16 @@ def _is_stored(stored: Dict[str, Any], name: str, value: Any) -> bool:
 
 
 def _remember_values(instance: Model, update_fields: Optional[Collection[str]] = None, **_: Any) -> None:
+    stored = getattr(instance._state, STORED_VALUES, {})
+    if not stored and _has_view_started.get():
+        return
     values = _values_of(instance)
     if update_fields is not None:
         saved = {instance._meta.get_field(name).attname for name in update_fields}
         values = {name: value for name, value in values.items() if name in saved}
     # The value of a JSON or array field can be changed in place.
     copies = {name: deepcopy(value) if isinstance(value, (dict, list)) else value for name, value in values.items()}
-    setattr(instance._state, STORED_VALUES, {**getattr(instance._state, STORED_VALUES, {}), **copies})
+    setattr(instance._state, STORED_VALUES, _StoredValues({**stored, **copies}))
 
 
 def _values_of(user: Model) -> Dict[str, Any]:
