@@ -26,6 +26,7 @@ import onceflight.fastapi
 import onceflight.flask
 from onceflight._http.rules import no_field
 from onceflight._once.bodies import MAX_COMPARED_LEN
+from onceflight._once.callers import GUEST
 from onceflight._once.options import Options
 from onceflight._once.readers import Reader, Session
 
@@ -52,6 +53,11 @@ def flask_shop(folder, key=ROUTE_KEY):
         flask.session["visitor"] = uuid.uuid4().hex
         return ""
 
+    @app.get("/guest")
+    def add_guest_id():
+        flask.session[GUEST] = uuid.uuid4().hex
+        return ""
+
     @app.post("/<account>")
     @onceflight.flask.once(key=key)
     def sign_up(account):
@@ -72,6 +78,10 @@ def fastapi_shop(folder, key=ROUTE_KEY):
     @app.get("/")
     def form(request: fastapi.Request):
         request.session["visitor"] = uuid.uuid4().hex
+
+    @app.get("/guest")
+    def add_guest_id(request: fastapi.Request):
+        request.session[GUEST] = uuid.uuid4().hex
 
     @app.post("/{account}")
     @onceflight.fastapi.once(key=key)
@@ -98,6 +108,10 @@ def django_shop(folder, key=ROUTE_KEY):
         request.session["visitor"] = uuid.uuid4().hex
         return HttpResponse()
 
+    def add_guest_id(request):
+        request.session[GUEST] = uuid.uuid4().hex
+        return HttpResponse()
+
     @csrf_exempt
     @once(key=key)
     def sign_up(request, account):
@@ -108,6 +122,7 @@ def django_shop(folder, key=ROUTE_KEY):
     urls.urlpatterns = [
         path("", lambda request: HttpResponse(get_token(request))),
         path("session", start_session),
+        path("guest", add_guest_id),
         path("<account>", sign_up),
     ]
     middleware = [
@@ -218,7 +233,7 @@ def test_only_the_same_payload_receives_a_guests_response(tmp_path, shop, body):
         other = sign_up_twice(client, body("tea"), body("pie"))
     assert (other.status_code, other.headers["Onceflight-Problem"]) == (200, "carried-out")
     assert TOKEN not in other.text
-    assert cookie_names(other) == {"cart", "coupon"}
+    assert cookie_names(other) == {"coupon"}
 
 
 @SHOPS
@@ -230,13 +245,49 @@ def test_a_body_that_was_not_compared_receives_no_response(tmp_path, shop):
 
 
 @SHOPS
-def test_only_the_same_person_receives_the_response_with_another_payload(tmp_path, shop):
+def test_a_session_cookie_receives_no_response_with_another_payload(tmp_path, shop):
     first, second = map(BODIES["json"], ("tea", "pie"))
     with shop(tmp_path) as client:
         ada = cookie_of_new_guest(client, "/")
         bob = cookie_of_new_guest(client, "/")
-        assert sign_up_twice(client, first, second, ada).text == TOKEN
+        assert sign_up_twice(client, first, second, ada).headers["Onceflight-Problem"] == "carried-out"
         assert sign_up_twice(client, first, second, ada, bob).headers["Onceflight-Problem"] == "carried-out"
+
+
+@SHOPS
+def test_a_guests_id_receives_no_login_with_another_payload(tmp_path, shop):
+    first, second = map(BODIES["form"], ("tea", "pie"))
+    with shop(tmp_path) as client:
+        guest = cookie_of_new_guest(client, "/guest")
+        retry = sign_up_twice(client, first, first, guest)
+        other = sign_up_twice(client, first, second, guest)
+    assert retry.text == TOKEN
+    assert "login" in cookie_names(retry)
+    assert other.headers["Onceflight-Problem"] == "carried-out"
+    assert TOKEN not in other.text
+    assert cookie_names(other) == {"coupon"}
+
+
+@SHOPS
+def test_a_second_tab_receives_the_response_despite_its_hidden_field(tmp_path, shop):
+    first, second = ({"data": {"password": "tea", "idempotency_key": str(uuid.uuid4())}} for _ in range(2))
+    with shop(tmp_path) as client:
+        assert sign_up_twice(client, first, second, cookie_of_new_guest(client, "/guest")).text == TOKEN
+
+
+def test_an_upload_reaches_a_flask_view_that_raises_the_limit(tmp_path):
+    app = flask.Flask("uploads")
+    app.config["MAX_CONTENT_LENGTH"] = 1000
+    onceflight.flask.Idempotency(app, f"sqlite:///{tmp_path}/uploads.db")
+
+    @app.post("/<name>")
+    @onceflight.flask.once(key="upload {name}")
+    def upload(name):
+        flask.request.max_content_length = 10_000
+        return str(len(flask.request.files["photo"].read()))
+
+    with wsgi_client(app) as client:
+        assert client.post("/cat", files={"photo": b"x" * 5000}).text == "5000"
 
 
 def test_the_digest_of_a_payload_depends_on_the_applications_secret():

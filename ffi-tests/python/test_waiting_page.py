@@ -31,6 +31,7 @@ BROWSER = {
 
 RECEIPT = 200, "Your receipt"
 WAITING = 409, "still working on it"
+CARRIED_OUT = 200, "You haven’t been charged a second time."
 LOCK_IS_BUSY = 409, "We can’t process your form right now"
 NOT_ACCEPTED = 402, "Your request was not accepted"
 MAY_BE_CHARGED = 500, "You may have been charged."
@@ -119,7 +120,7 @@ class WaitingPage:
         status, text = expected
         self.assertIn(text, page.text)
         self.assertEqual(page.status, status)
-        self.assertEqual("haven’t been charged" in page.text, expected == NOT_CHARGED)
+        self.assertEqual("haven’t been charged" in page.text, expected in (NOT_CHARGED, CARRIED_OUT))
 
     def double_click(self, view, card, first_server=None, second_server=None):
         """Returns a customer who has the waiting page, after the bank has responded."""
@@ -165,7 +166,7 @@ class WaitingPage:
                     self.assert_page(customer.poll(), NOT_ACCEPTED)
                     self.assert_page(customer.poll(), NOT_ACCEPTED)
                     self.assert_page(customer.click("good", server), RECEIPT)
-                    self.assert_page(customer.poll(), RECEIPT if view == "key" else MAY_BE_CHARGED)
+                    self.assert_page(customer.poll(), CARRIED_OUT if view == "key" else MAY_BE_CHARGED)
                     self.assertEqual(customer.cards_tried(), ["declined", "good"])
 
     def test_one_of_many_clicks_after_a_decline_reaches_the_bank(self):
