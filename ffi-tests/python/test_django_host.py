@@ -17,9 +17,9 @@ FIRST_CASE_WITHOUT_USER = "wsgi, autocommit, plain, wrong token"
 
 def expected_hooks(case, hooks):
     """Applies the differences that the manual lists to the hooks of the site without onceflight."""
-    _, mode, style, name = case.split(", ")
+    _, _, style, name = case.split(", ")
     hooks = list(hooks)
-    has_transaction = mode == "atomic" or style != "plain"
+    has_transaction = style == "lock"  # Only a repeatable view commits together with its response.
     if has_transaction and "on_commit" in hooks and "process_template_response" in hooks:
         hooks.remove("on_commit")
         hooks.insert(hooks.index("process_template_response") + 1, "on_commit")
