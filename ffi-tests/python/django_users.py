@@ -143,6 +143,19 @@ def check_site_wide_password(sessions):
         assert wrapped.name_of("order-1", "/pay", user="pk 1") == plain.name_of("order-1", "/pay", user="ada")
 
 
+def check_own_password(session):
+    """Checks that a user with her own Basic password gets her replay although the retry lacks her session."""
+    app = wsgi.Idempotency(get_wsgi_application(), "memory:", principal=wsgi.django_user)
+
+    def server(environ, start_response):
+        return app({**environ, "HTTP_AUTHORIZATION": "Basic YWRhOnRlYQ==", "REMOTE_USER": "ada"}, start_response)
+
+    with redirect_stdout(io.StringIO()) as output:
+        pay(server, session)
+        pay(server, "none")
+    assert output.getvalue().splitlines() == ["ada paid 7 ", "ada paid 7 again"], output.getvalue()
+
+
 def main():
     call_command("migrate", verbosity=0)
     sessions = [log_in("ada"), log_in("ada"), log_in("bob"), "none"]
@@ -156,6 +169,7 @@ def main():
         assert len(names) == 1 and names != {app.name_of("order-1", "/pay", user="bob")}
     check_paths(by_wsgi, sessions[0])
     check_site_wide_password(sessions)
+    check_own_password(sessions[0])
     check_reconnection(by_wsgi, by_asgi, sessions[0])
 
     settings.SECRET_KEY_FALLBACKS, settings.SECRET_KEY = [settings.SECRET_KEY], "a new one"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from typing import Any, Dict, MutableMapping, Union
+from typing import Any, Dict, MutableMapping, NamedTuple, Optional, Union
 
 RECORD_PATH = "onceflight.record_path"
 """The entry of a WSGI environ that replaces the request's path in the name of its record."""
@@ -23,8 +23,13 @@ class DetachedSession(Dict[str, Any]):
         self.clear()
 
 
-def caller(request: Any) -> str:
-    """Returns the identity of the request's user, or an empty string if the request is anonymous."""
+class SessionUser(NamedTuple):
+    identity: str
+    username: str
+
+
+def caller(request: Any) -> Optional[SessionUser]:
+    """Returns the request's user, or None if the request is anonymous."""
     from django.contrib.auth import get_user
     from django.contrib.sessions.middleware import SessionMiddleware
 
@@ -35,12 +40,12 @@ def caller(request: Any) -> str:
         SessionMiddleware(lambda request: None).process_request(request)
         request.session = DetachedSession(request.session.items())
         user = get_user(request)
-        return f"pk {user.pk}" if user.is_authenticated else ""
+        return SessionUser(f"pk {user.pk}", str(user.get_username())) if user.is_authenticated else None
     finally:
         _close_old_connections()
 
 
-def wsgi_caller(environ: MutableMapping[str, Any]) -> str:
+def wsgi_caller(environ: MutableMapping[str, Any]) -> Optional[SessionUser]:
     """Returns the `caller` of a WSGI request, and sets its RECORD_PATH."""
     from django.core.handlers.wsgi import WSGIRequest
 
