@@ -4,6 +4,7 @@ Each shop has a sign-up that creates a login cookie, changes the cart's cookie, 
 the framework's session cookie, or in Django its CSRF cookie. The header `User` names a verified user.
 """
 
+import asyncio
 import contextlib
 import uuid
 from types import ModuleType, SimpleNamespace
@@ -148,6 +149,10 @@ def cookie_of_new_guest(client, page):
     return client.get(page).headers["Set-Cookie"].partition(";")[0].strip()
 
 
+def cookie_values(response):
+    return dict(line.partition(";")[0].strip().split("=", 1) for line in response.headers.get_list("set-cookie"))
+
+
 def replayed_cookies(client, cookies, headers=()):
     """Signs up twice for one account, and returns the names of the cookies that the replay sets or deletes."""
     url = f"/{uuid.uuid4().hex}"
@@ -197,9 +202,14 @@ def test_a_verified_user_receives_new_cookies(tmp_path, shop):
 
 
 @SHOPS
-def test_a_placeholder_is_not_replaced_with_a_session(tmp_path, shop):
+@pytest.mark.parametrize("cards", ["aa", "ab"])
+def test_a_placeholder_is_emptied_instead_of_replaced_with_a_session(tmp_path, shop, cards):
     with shop(tmp_path) as client:
-        assert replayed_cookies(client, "login=none") == {"coupon"}
+        url = f"/{uuid.uuid4().hex}"
+        first, replay = (client.post(url, data={"card": card}, headers={"Cookie": "login=none"}) for card in cards)
+    # The cookie could also be a paid cart, so it must not keep its value either.
+    assert cookie_values(first)["login"] != ""
+    assert cookie_values(replay)["login"] == ""
 
 
 @SHOPS
@@ -233,7 +243,7 @@ def test_only_the_same_payload_receives_a_guests_response(tmp_path, shop, body):
         other = sign_up_twice(client, body("tea"), body("pie"))
     assert (other.status_code, other.headers["Onceflight-Problem"]) == (200, "carried-out")
     assert TOKEN not in other.text
-    assert cookie_names(other) == {"coupon"}
+    assert {name: value.strip('"') for name, value in cookie_values(other).items()} == {"cart": "", "coupon": ""}
 
 
 @SHOPS
@@ -296,3 +306,16 @@ def test_the_digest_of_a_payload_depends_on_the_applications_secret():
         return reader.digest_of_payload(b"a password")
 
     assert digest("first") == digest(b"first") != digest("second")
+
+
+def test_an_endpoint_still_receives_the_body_that_was_compared(tmp_path):
+    app = fastapi.FastAPI()
+    app.add_middleware(onceflight.fastapi.IdempotencyMiddleware, db=f"sqlite:///{tmp_path}/once.db")
+
+    @app.post("/forward")
+    @onceflight.fastapi.once(key="order")
+    async def forward(request: fastapi.Request):
+        return (await asyncio.wait_for(request.receive(), 10))["body"]
+
+    with TestClient(app) as client:
+        assert client.post("/forward", content="tea").json() == "tea"

@@ -69,7 +69,7 @@ def send(address, path, name, headers, payload):
         # The host stays the same when an upgrade changes the port.
         connection.request("POST", path, payload, {"Host": "127.0.0.1", "X-Request": name, **headers})
         response = connection.getresponse()
-        has_cookie = "customer=" in response.getheader("Set-Cookie", "")
+        has_cookie = bool(re.search("customer=[^;]", response.getheader("Set-Cookie", "")))
         return Reply(response.status, response.read().decode(), has_cookie, response.getheader("Onceflight-Problem"))
 
 

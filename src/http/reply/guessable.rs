@@ -6,6 +6,7 @@
 //!
 //! `python/onceflight/_once/readers.py` has the same rule for `@once`.
 
+use std::borrow::Cow;
 use std::time::{Duration, UNIX_EPOCH};
 
 use crate::header_fields::cookie::{self, SetCookie};
@@ -50,12 +51,21 @@ impl Rules {
 }
 
 impl GuessableRequest {
-    /// Returns whether a `Set-Cookie` line creates a cookie, or replaces a placeholder with an ID.
-    pub(super) fn may_gain_session(&self, line: &[u8]) -> bool {
+    /// Returns the `Set-Cookie` line that the request receives instead of a stored one, or `None`
+    /// if the line creates a cookie.
+    pub(super) fn replayed_cookie<'l>(&self, line: &'l [u8]) -> Option<Cow<'l, [u8]>> {
         let set = SetCookie::parse(line);
-        let sets_id = person::has_id(set.cookie.value);
-        let is_changed =
-            |sent: &SentCookie| sent.name == set.cookie.name && (sent.has_id || !sets_id);
-        !self.0.iter().any(is_changed) && !set.is_expired(UNIX_EPOCH + BEFORE_ANY_RECORD)
+        if set.is_expired(UNIX_EPOCH + BEFORE_ANY_RECORD) {
+            return Some(line.into());
+        }
+        let mut sent = self.0.iter().filter(|sent| sent.name == set.cookie.name).peekable();
+        sent.peek()?;
+        if !person::has_id(set.cookie.value) || sent.any(|sent| sent.has_id) {
+            return Some(line.into());
+        }
+        // The cookie may be a placeholder for a login, which must not receive the ID. It may also
+        // be a paid cart, which must not keep its value.
+        let attributes = memchr::memchr(b';', line).map_or(&[][..], |start| &line[start..]);
+        Some([set.cookie.name, b"=", attributes].concat().into())
     }
 }

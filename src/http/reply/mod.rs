@@ -76,18 +76,23 @@ impl Rules {
         let granted = find(&stored.fields, "access-control-allow-origin");
         let is_granted =
             to.origin.as_deref().is_none_or(|it| granted == Some(it) || granted == Some(b"*"));
-        let is_omitted = |name: &[u8], value: &[u8]| {
+        let is_omitted = |name: &[u8]| {
             let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
             is(REPLAYED)
                 || is(CLIENT_HEADER)
                 || is("set-cookie") && !is_first_client
-                || is("set-cookie") && guessable.is_some_and(|sent| sent.may_gain_session(value))
                 || is_cors_header(name) && !is_granted
         };
-        let headers = stored.fields.iter().filter(|(name, value)| !is_omitted(name, value));
+        let kept = stored.fields.iter().filter(|(name, _)| !is_omitted(name));
+        let headers = kept.filter_map(|&(name, value)| match guessable {
+            Some(request) if name.eq_ignore_ascii_case(b"set-cookie") => {
+                Some((name, request.replayed_cookie(value)?))
+            }
+            _ => Some((name, value.into())),
+        });
         let mut reply = Reply {
             status: self.successes(method, stored.status).map_or(stored.status, |(_, again)| again),
-            headers: headers.map(|&(name, value)| (name, value.into())).collect(),
+            headers: headers.collect(),
             body: stored.body.into(),
             problem: None,
         };
