@@ -54,18 +54,33 @@ impl GuessableRequest {
     /// Returns the `Set-Cookie` line that the request receives instead of a stored one, or `None`
     /// if the line creates a cookie.
     pub(super) fn replayed_cookie<'l>(&self, line: &'l [u8]) -> Option<Cow<'l, [u8]>> {
-        let set = SetCookie::parse(line);
-        if set.is_expired(UNIX_EPOCH + BEFORE_ANY_RECORD) {
+        let stored = SetCookie::parse(line);
+        if stored.is_expired(UNIX_EPOCH + BEFORE_ANY_RECORD) {
             return Some(line.into());
         }
-        let mut sent = self.0.iter().filter(|sent| sent.name == set.cookie.name).peekable();
-        sent.peek()?;
-        if !person::has_id(set.cookie.value) || sent.any(|sent| sent.has_id) {
+        let mut replaced = self.0.iter().filter(|sent| sent.name == stored.cookie.name).peekable();
+        replaced.peek()?;
+        if !person::has_id(stored.cookie.value) || replaced.any(|sent| sent.has_id) {
             return Some(line.into());
         }
         // The cookie may be a placeholder for a login, which must not receive the ID. It may also
         // be a paid cart, which must not keep its value.
         let attributes = memchr::memchr(b';', line).map_or(&[][..], |start| &line[start..]);
-        Some([set.cookie.name, b"=", attributes].concat().into())
+        Some([stored.cookie.name, b"=", attributes].concat().into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cookie_is_emptied_instead_of_receiving_its_first_id() {
+        const ID: &str = "6f1c0a5293be4d07a1c40e5b7d28f936";
+        let request = GuessableRequest(vec![SentCookie { name: b"cart".into(), has_id: false }]);
+        let replayed = |line: &str| request.replayed_cookie(line.as_bytes()).map(Cow::into_owned);
+        assert_eq!(replayed(&format!("cart={ID}; Path=/")).unwrap(), b"cart=; Path=/");
+        assert_eq!(replayed("cart=paid").unwrap(), b"cart=paid");
+        assert_eq!(replayed(&format!("sid={ID}")), None);
     }
 }
