@@ -27,6 +27,9 @@ struct Shop {
 impl Shop {
     fn new() -> Self {
         let store = MemoryStore::new();
+        // An empty store is marked in the background, and that write could take the note's fault.
+        let other = IdempotencyTable::over(Arc::new(store.clone())).unwrap();
+        complete(other.begin("another record").unwrap());
         let flaky = Flaky::over(&store);
         let table = IdempotencyTable::over(flaky.clone()).unwrap();
         let server = Idempotency::builder().at_most_once(true).over(table);
