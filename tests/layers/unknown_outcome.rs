@@ -402,6 +402,8 @@ fn rejection_does_not_wait_for_a_hung_store() {
         let first = send(&service, order(&[], "tea"));
         calls.next().await.fail(BackendError::Lost);
         let _ = first.await;
+        // The new store is marked in the background, and that claim must not be counted below.
+        until(|| store.ended(Operation::Complete) > 0).await;
         let before = store.begun(Operation::Claim);
         let answer = store.hold_next_reply(Operation::Claim);
         let retry = send(&service, order(&[], "tea"));
