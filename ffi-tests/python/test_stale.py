@@ -157,7 +157,7 @@ class Cases:
         table, key, query = self.table(), self.key(), Query(1, 2)
         options = {"ttl": LONG, "renew_before": LONG}
         table.run(key, query, **options)
-        self.assertEqual(table.run(key, query, valid=lambda number: number > 1, **options), 2)
+        self.assertEqual(table.run(key, query, valid=lambda number: number > 1, background=True, **options), 2)
         self.assertEqual(table.run(key, query, background=True, **options), 2)  # This starts a refresh.
         with ThreadPoolExecutor(1) as pool:
             follower = pool.submit(table.run, key, query, valid=lambda number: number > 2, **options)

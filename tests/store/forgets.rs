@@ -16,11 +16,11 @@ suite!(
     earlier_follower_gets_forgotten_response,
     successor_of_a_forgotten_lead_is_not_forgotten,
     forgotten_lead_is_live,
-    later_follower_gets_new_response_after_remote_forget,
-    follower_of_a_local_leader_gets_new_response_after_remote_forget,
-    follower_of_a_local_batch_gets_new_response_after_remote_forget;
+    later_follower_gets_new_response_after_remote_forget;
     alone:
     response_of_forgotten_lead_is_not_cached,
+    follower_of_a_local_leader_gets_new_response_after_remote_forget,
+    follower_of_a_local_batch_gets_new_response_after_remote_forget,
 );
 
 const WATCH: fn() -> Claim<'static> = || Claim { watch: true, ..claim() };
