@@ -112,6 +112,7 @@ fn second_request_of_a_settlement_overtakes_only_after_a_late_call() {
 fn ends_at_its_deadline(pool: &Pool<usize>, priority: Priority) -> bool {
     let _held = pool.get(test_deadline()).unwrap();
     (0..10).any(|_| {
+        pool.state.lock().responded_at = clock::now();
         let start = Instant::now();
         assert!(call_context::with_priority(priority, || pool.get(start + SHORT)).is_err());
         start.elapsed() < SHORT * 3 / 2
@@ -119,12 +120,36 @@ fn ends_at_its_deadline(pool: &Pool<usize>, priority: Priority) -> bool {
 }
 
 #[test]
-fn only_a_call_that_must_finish_waits_beyond_its_deadline() {
+fn only_a_call_that_must_finish_waits_while_the_server_responds() {
     let pool = numbered(1);
+    let held = pool.get(test_deadline()).unwrap();
     keep_responding(&pool);
-    assert!(!ends_at_its_deadline(&pool, LATE_SETTLEMENT));
-    keep_responding(&pool);
-    assert!(ends_at_its_deadline(&pool, Priority::Ordinary));
+    let get = |timeout| pool.get(Instant::now() + timeout).map(drop);
+    thread::scope(|scope| {
+        let save = scope.spawn(|| call_context::with_priority(LATE_SETTLEMENT, || get(SHORT)));
+        while pool.state.lock().waiters.is_empty() && !save.is_finished() {
+            thread::yield_now();
+        }
+        let claim = scope.spawn(|| get(SHORT * 4));
+        let give_up_at = Instant::now() + SHORT * 100;
+        while !claim.is_finished() && Instant::now() < give_up_at {
+            thread::sleep(SHORT);
+        }
+        drop(held);
+        assert!(claim.join().unwrap().is_err());
+        assert_eq!(save.join().unwrap(), Ok(()));
+    });
+}
+
+#[test]
+fn later_requests_keep_the_grace_period_of_their_call() {
+    let pool = numbered(1);
+    let deadline = Instant::now() + GRACE_PERIOD;
+    drop(pool.get(deadline).unwrap());
+    let first = call_context::grace_period(deadline);
+    thread::sleep(SHORT);
+    assert_eq!(call_context::grace_period(deadline), first);
+    assert_eq!(call_context::grace_period(test_deadline()), GRACE_PERIOD);
 }
 
 #[test]
