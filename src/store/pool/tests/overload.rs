@@ -48,7 +48,7 @@ fn open_connection_extends_the_deadline_of_a_late_call() {
 
 #[cfg(feature = "servers")]
 #[test]
-fn slot_without_a_connection_extends_no_deadline() {
+fn silent_server_extends_no_deadline() {
     assert!(!is_late_call_extended(false));
 }
 
@@ -185,4 +185,32 @@ fn server_that_falls_silent_during_a_wait_is_not_busy() {
         waiting.join().unwrap().unwrap()
     });
     assert!(!error.is_busy(), "{error}");
+}
+
+/// Due settlements keep the only connection busy, so the queue advances past an ordinary call.
+#[test]
+fn advancing_queue_for_a_full_server_restarts_no_timeout() {
+    let pool = limited(&Arc::new(AtomicUsize::new(1)));
+    let _hold = pool.hold();
+    let held = pool.get(test_deadline()).unwrap();
+    assert!(pool.get(Instant::now()).is_err_and(|error| error.is_full()));
+    pool.state.lock().retry_at = NEVER;
+    let error = thread::scope(|scope| {
+        let claim = scope.spawn(|| pool.get(Instant::now() + SHORT * 5).err());
+        let give_up_at = test_deadline();
+        let mut held = held;
+        while !claim.is_finished() {
+            assert!(Instant::now() < give_up_at, "the call should time out");
+            thread::sleep(SHORT / 10);
+            // The connection passes to a settlement, for which this thread then stands in.
+            let mut state = pool.state.lock();
+            call_context::with_priority(Priority::URGENT, || state.waiters.join(give_up_at, true));
+            let connection = held.connection.take().unwrap();
+            state.release(Some(Idle { connection, until: NEVER, slice_ends: NEVER }));
+            state.responded_at = from_now(GRACE_PERIOD * 100);
+            held.connection = state.idle.pop().map(|idle| idle.connection);
+        }
+        claim.join().unwrap().unwrap()
+    });
+    assert!(error.is_busy() && error.to_string().contains("no connection to spare"), "{error}");
 }
