@@ -602,6 +602,13 @@ class Failures(Sqlite, unittest.TestCase):
         self.assertNotIsInstance(caught.exception, onceflight.StoreFailed)
         lockers[0].communicate("")
 
+    def test_an_unrecorded_result_is_in_flight_with_at_most_once(self):
+        table, lockers = self.table(store_timeout=0.3, at_most_once=True), []
+        with self.assertRaises(onceflight.Unrecorded):
+            table.run(self.key(), lambda: lockers.append(self.locked()))
+        self.assertEqual(table.stats().in_flight, 1)
+        lockers[0].communicate("")
+
     def test_an_exception_survives_a_store_that_fails(self):
         table = self.table(store_timeout=0.3)
         lockers = []
