@@ -2,7 +2,8 @@
 """Checks that the source folders have no import cycles: check_folders.py [ROOT].
 
 Only sibling folders are compared, so an import of src/table by a file in src/store/redis counts as an import by
-src/store. A re-exported name is attributed to the module that defines it. Unit tests are ignored.
+src/store. A re-exported name is attributed to the module that defines it. Unit tests are ignored. In src/idempotency,
+each file beside mod.rs counts as a folder too.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from pathlib import Path
 Name = tuple[str, ...]  # The path of a module or an item, from the root of its crate or package.
 Import = tuple[Path, Path]  # The importing file and the imported one.
 
+LAYERED = "src/idempotency"
 NOT_CODE = re.compile(r'//.*|"(?:[^"\\]|\\[\s\S])*"|\'"\'')
 UNIT_TESTS = re.compile(r"^#\[cfg\((?:all\()?test\b.*\n(?:#\[.*\n)*mod \w+ \{[\s\S]*", re.MULTILINE)
 USE = re.compile(r"\buse ([^;]+);")
@@ -94,7 +96,8 @@ def python_imports(package: Path) -> Iterator[Import]:
 def folders(file: Path) -> list[Path]:
     """Returns the folders that contain a file, outermost first. `pool.rs` counts as part of a sibling folder `pool`."""
     own = file.with_suffix("")
-    return [*reversed(file.parents), *([own] if own.is_dir() else [])]
+    is_part = file.parent.match(LAYERED) and own.name != "mod"
+    return [*reversed(file.parents), *([own] if own.is_dir() or is_part else [])]
 
 
 def cycles(root: Path) -> Iterator[str]:

@@ -34,6 +34,11 @@ class Cycles(unittest.TestCase):
     def test_finds_an_indirect_cycle(self) -> None:
         self.assertEqual(count_cycles(RUST | {"src/b/mod.rs": "use crate::c;", "src/c/mod.rs": "use crate::a;"}), 1)
 
+    def test_files_count_only_in_the_store_backed_table(self) -> None:
+        for folder, count in {"idempotency": 1, "session": 0}.items():
+            files = {"mod.rs": "", "one.rs": "use super::two;", "two.rs": "use super::one;"}
+            self.assertEqual(count_cycles({f"src/{folder}/{name}": text for name, text in files.items()}), count)
+
     def test_finds_python_cycles(self) -> None:
         for text, count in {
             "from ..a.one import x": 1,

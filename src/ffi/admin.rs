@@ -65,12 +65,11 @@ pub unsafe extern "C" fn onceflight_inspect(
         write_json_array(table, records, |shared| {
             let scope = &shared.config().scope;
             if key.is_null() {
-                let found =
-                    shared.with_store(|store, deadline| store.some(&[scope], max, deadline))?;
+                let found = shared.operation()?.some(&[scope], max)?;
                 return Ok(found.iter().map(|record| record_json(record, None)).collect());
             }
             let key = RecordKey::new(scope, bytes(key, key_len, "key")?)?;
-            let record = shared.with_store(|store, deadline| store.read(&key, deadline))?;
+            let record = shared.operation()?.read(&key)?;
             let failure = shared.driver.failure_of(&key)?;
             Ok(record.iter().map(|record| record_json(record, failure.as_deref())).collect())
         })

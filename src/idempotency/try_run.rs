@@ -4,8 +4,9 @@ use std::any::TypeId;
 use std::fmt::Display;
 use std::sync::Arc;
 
+use super::claim_request::ClaimRequest;
 use super::group::work_error::to_run_error;
-use super::request::{ClaimRequest, publish};
+use super::request::publish;
 use super::{Begin, IdempotencyTable, Request};
 use crate::error::{Error, ErrorKind, RunError};
 use crate::store::Response;

@@ -1,9 +1,11 @@
 //! Closing and dropping a table.
 
 use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::thread;
 use std::time::Duration;
 
+use onceflight::idempotency::{Begin, Builder};
 use onceflight::store::MemoryStore;
 use onceflight::{ErrorKind, IdempotencyTable};
 
@@ -236,4 +238,28 @@ fn drop_retries_a_release_whose_first_attempt_fails() {
         retry.open();
     });
     wait_until("the claim's end", || two.look_up("second").unwrap().is_none());
+}
+
+/// The program may exit as soon as the table is dropped.
+#[test]
+fn drop_waits_for_the_release_of_a_claim_in_flight() {
+    // The round is repeated if a loaded machine has used up the second for which the drop waits.
+    let is_released_in_time = |_| {
+        let [one, two] = processes(Builder::at_most_once);
+        let flaky = Arc::clone(&one.flaky);
+        let reply = flaky.hold_next_reply(Operation::Claim);
+        let mut begin = Box::pin(one.request("k").begin_async());
+        assert!(begin.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        wait_until("a granted claim", || two.look_up("k").unwrap().is_some());
+        drop(begin);
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                thread::sleep(SHORT * 5);
+                reply.open();
+            });
+            drop(one);
+            flaky.ended(Operation::Release) == 1
+        }) && matches!(two.begin_now("k"), Ok(Begin::Lead(_)))
+    };
+    assert!((0..5).any(is_released_in_time));
 }

@@ -1,4 +1,4 @@
-//! Async callers that queue for the table's workers. `tests/busy` has lasting overloads.
+//! Callers that queue for the table's workers, or behind its heartbeats. `tests/busy` has lasting overloads.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 use std::{array, thread};
 
+use onceflight::idempotency::Begin;
 use onceflight::{Error, ErrorKind};
 
 use crate::flaky::Gate;
@@ -74,4 +75,41 @@ fn overdue_callers_are_rejected_only_after_one_has_failed() {
         }
     }
     panic!("the queue was never served in time");
+}
+
+/// The number of heartbeats that a table sends to one server at a time.
+const HEARTBEAT_WORKERS: usize = 12;
+
+#[test]
+fn new_keys_wait_while_heartbeats_are_late() {
+    const LEASE: Duration = Duration::from_secs(16);
+    // The round is repeated if a loaded machine has let the hung heartbeats time out.
+    for _ in 0..5 {
+        let [one] = processes(|table| table.lease(LEASE).store_timeout(LONG));
+        let first = one.flaky.hold_next(Operation::Renew);
+        let others = Arc::new(Gate::default());
+        for _ in 1..HEARTBEAT_WORKERS {
+            one.flaky.next(Operation::Renew, Fault::DelayRequest(Arc::clone(&others)));
+        }
+        // The heartbeat of the last lead has to wait for a worker. A key's first byte is its server.
+        let keys = (0..=HEARTBEAT_WORKERS).map(|number| format!("key {number}"));
+        let _leads: Vec<_> = keys.map(|key| one.begin(key).unwrap()).collect();
+        wait_until("busy workers", || one.flaky.begun(Operation::Renew) >= HEARTBEAT_WORKERS);
+        let start = Instant::now();
+        thread::sleep(LEASE / 15);
+        first.open();
+        one.flaky.wait_ended(Operation::Renew, 2);
+
+        let is_rejected = |number: usize| {
+            let key = format!("key {number}, which is new");
+            let error = one.request(&key).timeout(SHORT).begin().err();
+            error.is_some_and(|error| error.to_string().contains("too slow to renew"))
+        };
+        let was_rejected = (0..).take_while(|_| start.elapsed() < LEASE / 8).any(is_rejected);
+        others.open();
+        if was_rejected {
+            return assert!(matches!(one.begin("key of a later caller"), Ok(Begin::Lead(_))));
+        }
+    }
+    panic!("every new key was admitted");
 }

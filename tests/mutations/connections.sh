@@ -7,10 +7,11 @@ mutate() { mutation "$1" store "leader_connection::$2" "${@:3}"; }
 # The table.
 mutate lead-holds-no-connection refresh_keeps_a_connection src/idempotency/claim/attempt/query.rs \
     's/lead\.connection = .*;//'
-mutate claim-holds-no-connection wrapper_keeps_the_connection_of_a_slow_claim src/idempotency/claim/attempt/query.rs \
-    's/let _connection = .*;//'
-mutate batch-holds-no-connection batch_keeps_a_connection src/idempotency/claim/attempt/batch.rs \
-    's/shared\.store\.hold_connection\(&request\.key\)/None/'
+mutate claim-holds-no-connection wrapper_keeps_the_connection_of_a_slow_claim \
+    src/idempotency/claim/attempt/step.rs 's/shared\.calls\.hold_connection\(&request\.key\)/None/'
+mutate batch-holds-no-connection batch_keeps_a_connection \
+    src/idempotency/claim/attempt/step.rs 's/shared\.calls\.hold_connection\(&request\.key\)/None/' \
+    src/idempotency/claim/attempt/query.rs 's/lead\.connection = .*;//'
 
 # The command.
 mutate command-holds-no-connection command_keeps_a_connection src/bin/onceflight/run/wait.rs \

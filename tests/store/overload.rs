@@ -13,7 +13,7 @@ use onceflight::store::{
     self, Claim, Claimed, Held, MemoryStore, News, Record, RecordId, RecordKey, Release, Response,
     Settled, Store, Token,
 };
-use onceflight::{Error, IdempotencyTable, Role};
+use onceflight::{Error, ErrorKind, IdempotencyTable, Role};
 use test_support::polled::Task;
 use test_support::polling::wait_until;
 use test_support::proxy::Proxy;
@@ -102,6 +102,45 @@ fn claim_that_was_never_sent_is_not_released() {
     // Each release would make three requests.
     let other_requests = distant.proxy.messages_received() - before - reads;
     assert!(other_requests < CLAIMS, "{other_requests} requests");
+}
+
+#[test]
+fn batch_that_was_never_sent_is_not_released() {
+    const KEYS: u64 = 10;
+    let distant = Distant::new();
+    let before = distant.proxy.messages_received();
+    let reads = with_readers(&*distant.store, |_| {
+        let table = options().store_timeout(SHORT_TIMEOUT).over(distant.store.clone()).unwrap();
+        let keys: Vec<_> = (0..KEYS).map(|number| number.to_string()).collect();
+        let outcomes = table.run_many(&keys, |_| unreachable!("no claim gets a connection"));
+        assert!(outcomes.iter().all(|outcome| outcome.as_ref().is_err_and(is_busy)));
+        // The table would send its releases during these reads.
+        for _ in 0..KEYS {
+            distant.store.read(&page(), soon()).unwrap();
+        }
+    });
+    let other_requests = distant.proxy.messages_received() - before - reads - KEYS;
+    assert_eq!(other_requests, 0);
+}
+
+/// The program may exit before it could release the claim.
+#[test]
+fn claim_in_the_queue_is_not_sent_after_the_table_has_closed() {
+    let distant = Distant::new();
+    let flaky = Flaky::wrap(distant.store.clone());
+    let table = options().over(flaky.clone()).unwrap();
+    let before = distant.proxy.messages_received();
+    let reads = with_readers(&*distant.store, |_| {
+        let gate = flaky.hold_next(Operation::Claim);
+        thread::scope(|scope| {
+            let caller = scope.spawn(|| table.begin("order").map(drop));
+            wait_until("an admitted claim", || flaky.begun(Operation::Claim) == 1);
+            table.close();
+            gate.open();
+            assert_eq!(caller.join().unwrap().unwrap_err().kind(), ErrorKind::Closed);
+        });
+    });
+    assert_eq!(distant.proxy.messages_received() - before, reads);
 }
 
 /// Keeps its records in `primary`, and then also claims each key in `secondary`.

@@ -15,12 +15,12 @@
 //! | is abandoned or lost | stays until the record is evicted or recovered, for at most [`MAX_AGE`] |
 
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::error::Error;
 use crate::http::record::is_undecided;
-use crate::idempotency::internal::{Notes, SettledLead, Settlement, Timing, internal_claim};
-use crate::store::{Claim, Claimed, Held, RecordKey, Release, Store, Token};
+use crate::idempotency::internal::{Call, Notes, SettledLead, Settlement, Timing, internal_claim};
+use crate::store::{Claim, Claimed, Held, RecordKey, Release, Token};
 
 /// The lease of a note. If the lead's record is deleted and its note is left behind, this lease
 /// limits the note's lifetime.
@@ -70,7 +70,7 @@ impl RequestNote {
         if notes.is_backing_off(&key) {
             return;
         }
-        let write = |store: &dyn Store, deadline| self.claim(store, &key, token, deadline);
+        let write = |call: &Call<'_>| self.claim(call, &key, token);
         let _ = self.sent.set(notes.try_call(&key, lease, write).flatten());
     }
 
@@ -83,19 +83,17 @@ impl RequestNote {
             NoteEnd::Expire(ttl) => {
                 if let Some(held) = held {
                     let lease = Some(ttl.min(MAX_AGE));
-                    let _ = notes.try_call(&key, None, |store, deadline| {
-                        store.renew(&key, held, lease, deadline)
-                    });
+                    let _ = notes.try_call(&key, None, |call| call.renew(&key, held, lease));
                 }
             }
             NoteEnd::Evict(timing) => notes.evict(record, timing),
             NoteEnd::Delete(timing) => {
-                let delete = |store: &dyn Store, deadline| match held {
+                let delete = |call: &Call<'_>| match held {
                     Some(held) => {
                         let cancel = Release::Cancel { successor: false, keep: Duration::ZERO };
-                        store.release(&key, held, cancel, deadline).map(drop)
+                        call.release(&key, held, cancel).map(drop)
                     }
-                    None => store.withdraw(&key, token, deadline),
+                    None => call.withdraw(&key, token),
                 };
                 if timing == Timing::Deferred || notes.try_call(&key, None, delete).is_none() {
                     notes.withdraw_later(key, token);
@@ -105,20 +103,14 @@ impl RequestNote {
     }
 
     /// Claims the note's record, and returns its epoch.
-    fn claim(
-        &self,
-        store: &dyn Store,
-        key: &RecordKey,
-        token: Token,
-        deadline: Instant,
-    ) -> Result<Option<u64>, Error> {
+    fn claim(&self, call: &Call<'_>, key: &RecordKey, token: Token) -> Result<Option<u64>, Error> {
         let bytes = Notes::encode(&self.text);
         let claim = internal_claim(token, Some(&bytes), Some(MAX_AGE));
         let claim = Claim { keep: Some(Duration::ZERO), take_over: true, ..claim };
-        let mut claimed = store.claim(key, &claim, deadline)?;
+        let mut claimed = call.claim(key, &claim)?;
         if !matches!(claimed, Claimed::Lead(_)) {
-            store.evict(key, deadline)?;
-            claimed = store.claim(key, &claim, deadline)?;
+            call.evict(key)?;
+            claimed = call.claim(key, &claim)?;
         }
         Ok(if let Claimed::Lead(grant) = claimed { Some(grant.epoch) } else { None })
     }

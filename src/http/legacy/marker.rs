@@ -9,12 +9,12 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::error::Error;
-use crate::idempotency::internal::{Lane, PERMANENT_TTL, StoreTable, internal_claim};
+use crate::idempotency::internal::{Call, Calls, Lane, PERMANENT_TTL, Purpose, auxiliary_record};
 use crate::platform::clock;
-use crate::store::{Claimed, Held, RecordKey, Response, Store, Token};
+use crate::store::{RecordKey, Response};
 
 const MARKER_SCOPE: &[u8] = b"\0onceflight: formats";
 const MARKER_KEY: &[u8] = b"no legacy HTTP names";
@@ -49,25 +49,24 @@ enum Contents {
 impl Marker {
     /// Returns whether a request must call [`Self::has_legacy_names`] and
     /// [`Self::write_if_pending`]. This never calls the store.
-    pub fn needs_check(&self, table: &StoreTable) -> bool {
+    pub fn needs_check(&self, calls: &Calls) -> bool {
         let is_new = self.has_legacy_names.get() == Some(&false);
-        !table.is_in_memory() && (!is_new || self.is_unwritten.load(Relaxed))
+        !calls.capabilities().in_memory && (!is_new || self.is_unwritten.load(Relaxed))
     }
 
     /// Returns `false` if the store has no legacy names. The first call inspects the store.
-    pub fn has_legacy_names(&self, store: &dyn Store, deadline: Instant) -> bool {
+    pub fn has_legacy_names(&self, request: &Call<'_>) -> bool {
         if self.has_legacy_names.get().is_none() && clock::passed(self.backoff_until.load(Relaxed))
         {
             // The request keeps half of its time, because its own record may be on another server
             // than the marker.
-            let now = Instant::now();
-            let deadline = now + deadline.saturating_duration_since(now) / 2;
-            match inspect(store, deadline) {
+            let call = request.calls().start(Purpose::Optional { limit: request.time_left() / 2 });
+            match inspect(&call) {
                 Ok(contents) => {
                     self.is_unwritten.fetch_or(matches!(contents, Contents::Empty), Relaxed);
                     let _ = self.has_legacy_names.set(matches!(contents, Contents::Unmarked));
                 }
-                Err(_) if Instant::now() >= deadline => {
+                Err(_) if !call.has_time() => {
                     self.backoff_until.store(clock::from_now(TIMEOUT_BACKOFF), Relaxed);
                 }
                 // The failure has cost little time, so the next request asks again.
@@ -80,15 +79,13 @@ impl Marker {
     /// Marks a store that was empty. A worker does that, because the caller's transaction may hold
     /// SQLite's write lock. Call this after the request's claim: an SQLite transaction that has
     /// only read so far can't write once another connection has written.
-    pub fn write_if_pending(self: &Arc<Self>, table: &StoreTable) {
+    pub fn write_if_pending(self: &Arc<Self>, calls: &Calls) {
         if !self.is_unwritten.load(Relaxed) || !self.is_unwritten.swap(false, Relaxed) {
             return;
         }
         let this = Arc::clone(self);
-        let store = Arc::clone(&table.store);
-        let timeout = table.config().store_timeout;
-        table.pool.run_unless_closed(Lane::Settle, move || {
-            if write_marker(&*store, clock::instant_after(timeout)).is_err() {
+        calls.in_background(Lane::Settle, move |calls| {
+            if write_marker(&calls.start(Purpose::OPTIONAL)).is_err() {
                 this.is_unwritten.store(true, Relaxed);
             }
         });
@@ -100,19 +97,22 @@ impl Marker {
 ///
 /// # Errors
 /// Those of the store.
-pub fn mark_if_new(store: &dyn Store, deadline: Instant) -> Result<(), Error> {
-    match inspect(store, deadline)? {
-        Contents::Empty => write_marker(store, deadline),
+#[cfg(feature = "tower")]
+pub fn mark_if_new(store: Arc<dyn crate::store::Store>, timeout: Duration) -> Result<(), Error> {
+    let calls = Calls::new(store, timeout, crate::idempotency::internal::WorkerPool::default());
+    let call = calls.start(Purpose::OPTIONAL);
+    match inspect(&call)? {
+        Contents::Empty => write_marker(&call),
         Contents::Marked | Contents::Unmarked => Ok(()),
     }
 }
 
-fn inspect(store: &dyn Store, deadline: Instant) -> Result<Contents, Error> {
-    let is_marked = || store.read(&marker_key(), deadline).map(|record| record.is_some());
+fn inspect(call: &Call<'_>) -> Result<Contents, Error> {
+    let is_marked = || call.read(&marker_key()).map(|record| record.is_some());
     if is_marked()? {
         return Ok(Contents::Marked);
     }
-    if store.is_empty(deadline).unwrap_or(false) {
+    if call.is_empty().unwrap_or(false) {
         return Ok(Contents::Empty);
     }
     // Somebody else may have written the marker since the first read.
@@ -124,13 +124,7 @@ fn marker_key() -> RecordKey {
 }
 
 /// Writes the marker unless it exists. If this process dies after the claim, the unfinished record
-/// still serves as the marker. It has no lease, so it never awaits an operator's decision.
-fn write_marker(store: &dyn Store, deadline: Instant) -> Result<(), Error> {
-    let key = marker_key();
-    let token = Token::draw()?;
-    if let Claimed::Lead(grant) = store.claim(&key, &internal_claim(token, None, None), deadline)? {
-        let held = Held { token, epoch: grant.epoch };
-        let _ = store.complete(&key, held, &Response::new(0, b""), PERMANENT_TTL, deadline)?;
-    }
-    Ok(())
+/// still serves as the marker.
+fn write_marker(call: &Call<'_>) -> Result<(), Error> {
+    auxiliary_record::put(call, &marker_key(), &Response::new(0, b""), PERMANENT_TTL)
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::{Idempotency, Keyed};
-use crate::idempotency::internal::{Lane, OnTimer, Timer};
+use crate::idempotency::internal::{Lane, OnTimer, Purpose, Timer};
 use crate::platform::sync::Mutex;
 use crate::platform::{clock, oneshot};
 use crate::store::RecordKey;
@@ -37,10 +37,11 @@ impl Idempotency {
         let timer = Timer::new(&table.pool, Arc::downgrade(&slot) as Weak<dyn OnTimer>);
         let hook = keyed.http_hook();
         let request = self.request(keyed).claim_request();
-        let shared = Arc::clone(table);
-        let deadline = clock::instant_after(TIMEOUT);
+        let calls = table.calls.clone();
+        let deadline = clock::from_now(TIMEOUT);
         let look_up = move || {
-            let found = request.and_then(|request| hook.locate(&shared, &request, deadline));
+            let call = calls.start(Purpose::Optional { limit: clock::left_until(deadline) });
+            let found = request.and_then(|request| hook.locate(&call, &request));
             let sender = slot.0.lock().take();
             if let (Ok(key), Some(sender)) = (found, sender) {
                 sender.send(RecordKey::clone(&key));
@@ -49,7 +50,7 @@ impl Idempotency {
         if table.is_in_memory() {
             look_up();
         } else {
-            timer.fire_at(clock::from_now(TIMEOUT));
+            timer.fire_at(deadline);
             table.pool.run(Lane::Claim, look_up);
         }
         async move {

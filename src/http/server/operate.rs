@@ -1,7 +1,5 @@
 //! Lets operators find a request's record.
 
-use std::time::Instant;
-
 use http::Request;
 
 use super::Idempotency;
@@ -10,7 +8,8 @@ use crate::fingerprint::Fingerprint;
 use crate::http::legacy::copy::without_copies;
 use crate::http::name::extends;
 use crate::idempotency::IdempotencyTable;
-use crate::store::{RecordKey, Store};
+use crate::idempotency::internal::Call;
+use crate::store::RecordKey;
 
 impl Idempotency {
     /// Returns the scope of a caller's keys for this method and path. Unique keys are in the scope
@@ -56,10 +55,7 @@ impl IdempotencyTable {
         if !may_be_http_scope || self.look_up(key)?.is_some() {
             return Ok(exact);
         }
-        match &self
-            .shared()
-            .with_store(|store, deadline| find_with_suffix(store, &exact, deadline))?[..]
-        {
+        match &find_with_suffix(&self.shared().operation()?, &exact)?[..] {
             [] => Ok(exact),
             [record] => Ok(record.clone()),
             [one, other, ..] => {
@@ -74,18 +70,14 @@ impl IdempotencyTable {
 }
 
 /// Returns the records whose keys consist of the key in `name` and a host or caller suffix.
-fn find_with_suffix(
-    store: &dyn Store,
-    name: &RecordKey,
-    deadline: Instant,
-) -> Result<Vec<RecordKey>, Error> {
+fn find_with_suffix(call: &Call<'_>, name: &RecordKey) -> Result<Vec<RecordKey>, Error> {
     const PAGE: usize = 1000;
     let mut found = Vec::new();
     let mut after = None;
     loop {
-        let page = match store.list(name.scope(), after, PAGE, deadline) {
+        let page = match call.list(name.scope(), after, PAGE) {
             // A scan that timed out resumes where it stopped.
-            Err(error) if error.kind() == ErrorKind::Timeout && Instant::now() < deadline => {
+            Err(error) if error.kind() == ErrorKind::Timeout && call.has_time() => {
                 continue;
             }
             page => page?,
@@ -97,5 +89,5 @@ fn find_with_suffix(
             break;
         }
     }
-    Ok(without_copies(store, &found, deadline))
+    Ok(without_copies(call, &found))
 }

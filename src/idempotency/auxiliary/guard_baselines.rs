@@ -5,7 +5,10 @@
 
 use std::collections::VecDeque;
 
+use super::keys::AuxRecord;
+use crate::idempotency::calls::{Calls, Purpose};
 use crate::platform::sync::Mutex;
+use crate::store::{RecordKey, RecordState};
 
 /// The number of recent guards whose baselines are kept. A guard can end without a replacement, so
 /// not every baseline is consumed.
@@ -34,12 +37,26 @@ pub(in crate::idempotency) enum Version {
 }
 
 impl Baselines {
-    pub fn push(&self, baseline: Baseline) {
+    /// Reads and saves the baseline for the new guard of `key`.
+    pub fn save(&self, calls: &Calls, guard: u64, key: &RecordKey) {
+        let call = calls.start(Purpose::OPERATION);
+        let read_copy = || match call.read(&AuxRecord::StaleCopy.key_of(key)) {
+            Ok(copy) => copy.map_or(Version::Missing, |copy| Version::Epoch(copy.epoch)),
+            Err(_) => Version::Unknown,
+        };
+        let (record, copy) = match call.read(key) {
+            Ok(Some(record)) if record.state == RecordState::InProgress => {
+                (Version::Epoch(record.epoch), Version::Unknown)
+            }
+            Ok(Some(record)) => (Version::Epoch(record.epoch), read_copy()),
+            Ok(None) => (Version::Missing, read_copy()),
+            Err(_) => (Version::Unknown, Version::Unknown),
+        };
         let mut baselines = self.0.lock();
         if baselines.len() >= MAX_BASELINES {
             baselines.pop_front();
         }
-        baselines.push_back(baseline);
+        baselines.push_back(Baseline { guard, record, copy });
     }
 
     pub fn take(&self, guard: u64) -> Option<Baseline> {

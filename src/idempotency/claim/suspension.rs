@@ -4,8 +4,9 @@
 use std::thread;
 use std::time::Duration;
 
+use crate::idempotency::calls::{Calls, Purpose};
 use crate::platform::clock::{self, Timestamp};
-use crate::store::{RecordKey, RecordState, Store};
+use crate::store::{RecordKey, RecordState};
 
 /// Interval between reads of the record. Stores send no notification for a heartbeat.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -13,14 +14,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Blocks until the key has no expired lease, or `grace_until` has passed. `has_seen_leader` says
 /// that the caller already follows a leader.
 pub(super) fn wait_for_heartbeat(
-    store: &dyn Store,
+    calls: &Calls,
     key: &RecordKey,
     has_seen_leader: bool,
     grace_until: Timestamp,
 ) {
-    let deadline = clock::instant_after(clock::left_until(grace_until));
     while !clock::passed(grace_until) {
-        match store.read(key, deadline) {
+        match calls.start(Purpose::Optional { limit: clock::left_until(grace_until) }).read(key) {
             Ok(Some(record))
                 if record.state != RecordState::InProgress
                     || record.lease_left != Some(Duration::ZERO) =>

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::Error;
+use crate::idempotency::calls::Purpose;
+use crate::idempotency::claim_request::ClaimRequest;
+use crate::idempotency::claim_request::hook::{RecordWriter, Review};
 use crate::idempotency::group::ClaimPermit;
-use crate::idempotency::hook::{LeadHook, RecordWriter, Review};
-use crate::idempotency::request::ClaimRequest;
+use crate::idempotency::leases::LeadHook;
 use crate::idempotency::table::StoreTable;
-use crate::platform::clock;
 use crate::store::Claimed;
 
 /// Timeout of a store call outside the caller's transaction. The timeout is short, because that
@@ -26,19 +27,16 @@ pub(crate) fn claim_in_transaction(
         // The claim doesn't request a notification, because the subscription would be recorded
         // inside the transaction, where no other connection could see it.
         let claim = request.claim(permit, false);
-        let read = || table.store.read(&request.key, table.driver.deadline());
+        let read = || table.calls.start(Purpose::OPERATION).read(&request.key);
         let claimed = request.send_claim(writer, &request.key, &claim, read)?;
-        // The deadline starts now, because the claim may have waited for another transaction.
+        // The call starts now, because the claim may have waited for another transaction.
         let is_reviewed = request.hook.as_ref().is_some_and(|hook| hook.reviews_claims());
-        let deadline = clock::instant_after(if is_reviewed {
-            table.config.store_timeout
-        } else {
-            OUTSIDE_TIMEOUT
-        });
-        match request.after_claim(table, writer, permit, false, claimed, deadline)? {
+        let limit = if is_reviewed { table.config.store_timeout } else { OUTSIDE_TIMEOUT };
+        let call = table.calls.start(Purpose::Operation { limit });
+        match request.after_claim(&call, writer, permit, false, claimed)? {
             Review::Redirect(target) => request.retarget(target),
             Review::Retry => {}
-            Review::Accept(Claimed::Mismatch, _) if request.on_mismatch(table, deadline)? => {}
+            Review::Accept(Claimed::Mismatch, _) if request.on_mismatch(&call)? => {}
             Review::Accept(claimed, hook) => return Ok((claimed, hook)),
         }
     }

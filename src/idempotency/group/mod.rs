@@ -27,7 +27,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use self::forget_log::{ForgetLog, TrackedKey};
 use super::remote::listener::Subscription;
-use super::request::ClaimRequest;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{NEVER, Timestamp};
 use crate::store::{RecordId, RecordKey, Response, Token};
@@ -234,16 +233,6 @@ impl Shard {
 }
 
 impl GroupOutcome {
-    /// Returns whether the caller with this request can use the outcome. A caller that may recover
-    /// rejects `Unknown`, and the error of a leader's work needs a caller that expects its type.
-    pub fn suits(&self, request: &ClaimRequest) -> bool {
-        let Self::Failed(error) = self else { return true };
-        match work_error::type_of(error) {
-            Some(error_type) => request.error_type == Some(error_type),
-            None => !(request.recover && error.kind() == ErrorKind::Unknown),
-        }
-    }
-
     /// Returns the result for one caller, which is never a lead.
     pub fn to_result<L>(&self) -> Result<BeginOutcome<Response, L>, Error> {
         match self {

@@ -9,6 +9,7 @@
 //! | `heartbeat.rs` | [`Heartbeat`] | hands leads whose timer has fired to the driver, on worker threads |
 //! | `forwarder.rs` | `Forwarder` | forwards the responses of busy keys to followers in other processes |
 //! | `housekeeper.rs` | [`Housekeeper`] | purges expired records, and retries releases that have no owner any more |
+//! | `hook.rs` | [`LeadHook`] | lets a protocol take part in settling a lead |
 //! | `failure.rs`, `notes.rs` | | the auxiliary records with a failure message and an operator note |
 //!
 //! Start at `state.rs`.
@@ -19,6 +20,7 @@ mod failure;
 mod forwarder;
 mod handovers;
 mod heartbeat;
+mod hook;
 mod housekeeper;
 mod notes;
 mod registry;
@@ -27,6 +29,7 @@ mod state;
 pub(crate) use driver::{GrantedLead, LeadDriver};
 pub(super) use driver::{check_lease, check_len};
 pub(super) use heartbeat::Heartbeat;
+pub(crate) use hook::{LeadHook, SettledLead, Settlement};
 pub(super) use housekeeper::{Cleanup, Housekeeper};
 pub(crate) use notes::{Notes, Timing};
 pub(super) use registry::{ActiveLead, Reservation};

@@ -14,25 +14,25 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
+use super::hook::{SettledLead, Settlement};
 use super::housekeeper::{Cleanup, Housekeeper};
 use crate::error::Error;
 use crate::idempotency::auxiliary::keys::AuxRecord;
-use crate::idempotency::hook::{SettledLead, Settlement};
+use crate::idempotency::calls::{Call, Calls, Purpose};
 use crate::idempotency::workers::pool::{Lane, OnTimer, Timer, WorkerPool};
 use crate::platform::clock::{self, Timestamp, from_now};
 use crate::platform::signals::catch_panic;
 use crate::platform::sync::Mutex;
-use crate::store::{RecordKey, Store, Token, Undecided};
+use crate::store::{RecordKey, Token, Undecided};
 
 const TIMEOUT: Duration = Duration::from_millis(250);
 const BACKOFF: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub(crate) struct Notes {
-    store: Arc<dyn Store>,
-    store_timeout: Duration,
+    calls: Calls,
     pool: WorkerPool,
     housekeeper: Arc<Housekeeper>,
     /// For each server, the time until which calls that concern notes are skipped.
@@ -51,19 +51,11 @@ pub(crate) enum Timing {
 }
 
 impl Notes {
-    pub(super) fn new(
-        store: &Arc<dyn Store>,
-        store_timeout: Duration,
-        pool: &WorkerPool,
-        housekeeper: &Arc<Housekeeper>,
-    ) -> Self {
-        let store = Arc::clone(store);
-        let housekeeper = Arc::clone(housekeeper);
+    pub(super) fn new(calls: &Calls, pool: &WorkerPool, housekeeper: &Arc<Housekeeper>) -> Self {
         Self {
-            store,
-            store_timeout,
+            calls: calls.clone(),
             pool: pool.clone(),
-            housekeeper,
+            housekeeper: Arc::clone(housekeeper),
             backoff_until: Arc::default(),
         }
     }
@@ -76,12 +68,6 @@ impl Notes {
     /// Runs a note's store calls on a worker thread.
     pub fn spawn(&self, task: impl FnOnce() + Send + 'static) {
         self.pool.run(Lane::Note, task);
-    }
-
-    /// Returns whether an operator could read a note from this store after a crash.
-    pub fn are_supported(&self) -> bool {
-        let capabilities = self.store.capabilities();
-        capabilities.lists_records && !capabilities.in_memory
     }
 
     /// Returns the key of a record's note.
@@ -97,9 +83,7 @@ impl Notes {
     /// Reads a record's note into `record`. If `record` has no age or no failure message, the
     /// note's age or text is used for that field.
     pub(in crate::idempotency) fn read_into(&self, record: &mut Undecided) -> Result<(), Error> {
-        let note = self
-            .store
-            .read(&Self::key_of(&record.key), clock::instant_after(self.store_timeout))?;
+        let note = self.calls.start(Purpose::OPERATION).read(&Self::key_of(&record.key))?;
         let bytes = note.and_then(|note| note.fingerprint);
         if let Some((time, text)) = bytes.as_deref().and_then(<[u8]>::split_first_chunk) {
             let text = String::from_utf8_lossy(text).into_owned();
@@ -113,11 +97,11 @@ impl Notes {
 
     /// Deletes a record's note, whichever lead wrote it.
     pub fn evict(&self, record: &RecordKey, timing: Timing) {
-        if !self.are_supported() {
+        if !self.calls.supports_notes() {
             return;
         }
         let key = Self::key_of(record);
-        let evict = |store: &dyn Store, deadline| store.evict(&key, deadline);
+        let evict = |call: &Call<'_>| call.evict(&key);
         if timing == Timing::Deferred || self.try_call(&key, None, evict).is_none() {
             self.housekeeper.delete_note(key, Cleanup::Evict);
         }
@@ -141,17 +125,17 @@ impl Notes {
         &self,
         note: &RecordKey,
         lease: Option<Duration>,
-        call: impl FnOnce(&dyn Store, Instant) -> Result<T, Error>,
+        requests: impl FnOnce(&Call<'_>) -> Result<T, Error>,
     ) -> Option<T> {
         if self.is_backing_off(note) {
             return None;
         }
-        let timeout = TIMEOUT.min(self.store_timeout);
-        let deadline = clock::instant_after(lease.map_or(timeout, |lease| timeout.min(lease / 8)));
-        let result = catch_panic(|| call(&*self.store, deadline)).and_then(Result::ok);
+        let limit = lease.map_or(TIMEOUT, |lease| TIMEOUT.min(lease / 8));
+        let call = self.calls.start(Purpose::Optional { limit });
+        let result = catch_panic(|| requests(&call)).and_then(Result::ok);
         // A busy pool extends the deadline. Late notes would then keep delaying other calls.
-        if result.is_none() || Instant::now() >= deadline {
-            let server = self.store.server_of(note);
+        if result.is_none() || !call.has_time() {
+            let server = self.calls.server_of(note);
             self.backoff_until.lock().insert(server, from_now(BACKOFF));
         }
         result
@@ -159,7 +143,7 @@ impl Notes {
 
     /// Returns whether calls for this note are skipped, because its server has failed recently.
     pub fn is_backing_off(&self, note: &RecordKey) -> bool {
-        let server = self.store.server_of(note);
+        let server = self.calls.server_of(note);
         self.backoff_until.lock().get(&server).is_some_and(|until| !clock::passed(*until))
     }
 }

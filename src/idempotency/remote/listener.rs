@@ -24,6 +24,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::error::{Error, ErrorKind};
+use crate::idempotency::calls::{Calls, Purpose};
 use crate::idempotency::workers::notify::Notify;
 use crate::idempotency::workers::pool::WorkerPool;
 use crate::platform::clock::{self, Timestamp};
@@ -54,8 +55,7 @@ struct Shared {
     state: Mutex<State>,
     /// Wakes the listener thread for a new subscriber, or because the last table has closed.
     changed: Condvar,
-    store: Arc<dyn Store>,
-    store_timeout: Duration,
+    calls: Calls,
     /// How long the thread blocks in the store before it checks whether it is still needed.
     wait_slice: Duration,
     /// [`IDLE_TIMEOUT`], except in tests.
@@ -120,8 +120,7 @@ impl Listener {
         let shared = Shared {
             state,
             changed,
-            store,
-            store_timeout,
+            calls: Calls::new(store, store_timeout, pool.clone()),
             wait_slice,
             idle_timeout: IDLE_TIMEOUT,
             pool,
@@ -130,7 +129,7 @@ impl Listener {
     }
 
     pub fn store(&self) -> Arc<dyn Store> {
-        Arc::clone(&self.0.store)
+        Arc::clone(self.0.calls.store())
     }
 
     pub fn downgrade(&self) -> WeakListener {
@@ -188,7 +187,7 @@ impl WeakListener {
     }
 
     pub fn store(&self) -> Option<Arc<dyn Store>> {
-        Some(Arc::clone(&self.0.upgrade()?.store))
+        Some(Arc::clone(self.0.upgrade()?.calls.store()))
     }
 
     /// Returns a handle for another table, or `None` if all tables have closed.
@@ -276,7 +275,7 @@ impl Shared {
                 }
                 connection = None;
             } else {
-                let listen = || self.store.listen(clock::instant_after(self.store_timeout));
+                let listen = || self.calls.start(Purpose::OPTIONAL).listen();
                 connection = catch_panic(listen).and_then(Result::ok);
                 if connection.is_some() {
                     self.set_phase(ListenerPhase::Listening);

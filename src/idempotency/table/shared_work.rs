@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::StoreTable;
 use crate::error::Error;
-use crate::idempotency::request::ClaimRequest;
+use crate::idempotency::claim_request::ClaimRequest;
 use crate::table::internal::SharedWork;
 
 /// Keeps the work for a key registered while this caller waits for it.

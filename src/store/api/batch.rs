@@ -3,10 +3,9 @@
 //! A batch call is a fast path. For each key, it either has the same effect as the single-key call
 //! or returns no result. The table makes the single-key call for every key that has no result.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::error::{Error, ErrorKind};
-use crate::store::{Held, Record, RecordKey, Response, Store};
+use crate::store::{Held, RecordKey, Response, Store};
 
 /// The arguments of [`Store::complete`] for one of many keys.
 #[derive(Clone, Copy, Debug)]
@@ -61,49 +60,6 @@ pub(crate) fn split_batch<'a>(
         }
     }
     parts
-}
-
-/// Reads records with as few calls as possible. `deadline` returns the deadline of each call.
-///
-/// If a server turns out to be unavailable, its remaining keys get the same error without further
-/// calls. Otherwise each of those calls would wait for its own timeout.
-pub(crate) fn read_all(
-    store: &dyn Store,
-    keys: &[&RecordKey],
-    deadline: &dyn Fn() -> Instant,
-) -> Vec<Result<Option<Record>, Error>> {
-    let mut results: Vec<_> = keys.iter().map(|_| Ok(None)).collect();
-    let mut outage: Option<(u64, Error)> = None;
-    for SubBatch { server, indexes } in split_batch(store, keys.iter().map(|key| (*key, 0))) {
-        outage = outage.filter(|(failed, _)| *failed == server);
-        let mut records = Vec::new().into_iter();
-        if indexes.len() > 1 && outage.is_none() {
-            let batch: Vec<_> = indexes.iter().map(|at| keys[*at]).collect();
-            let deadline = deadline();
-            match store.read_many(&batch, deadline) {
-                Ok(read) => records = read.into_iter(),
-                Err(error) => outage = is_outage(&error, deadline).then_some((server, error)),
-            }
-        }
-        for at in indexes {
-            results[at] = match (records.next(), &outage) {
-                (Some(record), _) => Ok(record),
-                (None, Some((_, error))) => Err(error.clone()),
-                (None, None) => {
-                    let deadline = deadline();
-                    store.read(keys[at], deadline).inspect_err(|error| {
-                        outage = is_outage(error, deadline).then(|| (server, error.clone()));
-                    })
-                }
-            };
-        }
-    }
-    results
-}
-
-/// Returns whether the whole server has failed, rather than one record.
-pub(crate) fn is_outage(error: &Error, deadline: Instant) -> bool {
-    error.is_unavailable() || error.kind() == ErrorKind::Store && Instant::now() >= deadline
 }
 
 /// Implements the batch methods of [`Store`] by delegating to the store's own `many.rs`.

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::idempotency::auxiliary::missed_responses::Records;
+use crate::idempotency::claim_request::ClaimRequest;
 use crate::idempotency::group::{SeenLead, Sequence};
-use crate::idempotency::request::ClaimRequest;
 use crate::idempotency::table::StoreTable;
-use crate::idempotency::workers::pool::{Lane, WorkerPool};
+use crate::idempotency::workers::pool::Lane;
 use crate::platform::clock::{self, Timestamp, from_now};
 use crate::platform::sync::Mutex;
 use crate::store::Response;
@@ -22,7 +22,6 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 0 } els
 /// One caller's search for a copy. At most one of its checks is queued or running.
 pub(super) struct MissedLeads {
     records: Records,
-    pool: WorkerPool,
     state: Mutex<State>,
 }
 
@@ -54,13 +53,12 @@ struct Search {
 impl MissedLeads {
     pub fn new(table: &StoreTable, request: &ClaimRequest) -> Arc<Self> {
         let records = Records {
-            store: Arc::clone(&table.store),
+            calls: table.calls.clone(),
             key: Arc::clone(&request.key),
             fingerprint: request.fingerprint.clone(),
-            store_timeout: table.config.store_timeout,
         };
         let state = Mutex::new(State::Idle(Search::default()));
-        Arc::new(Self { records, pool: table.pool.clone(), state })
+        Arc::new(Self { records, state })
     }
 
     /// Starts a check for a group that waits for `awaited`, and has found `current` instead. Calls
@@ -74,7 +72,7 @@ impl MissedLeads {
         *state = State::Checking;
         drop(state);
         let caller = Arc::downgrade(self);
-        self.pool.run_unless_closed(Lane::Forward, move || {
+        self.records.calls.in_background(Lane::Forward, move |_| {
             let Some(caller) = caller.upgrade() else { return };
             if let Ok(Some(forwarded)) = search.advance(&caller.records, awaited, current) {
                 *caller.state.lock() = State::Found(forwarded);
@@ -146,7 +144,7 @@ impl Search {
         self.next_request = from_now(REQUEST_INTERVAL);
         // The store also reports a later epoch after a `forget` of the awaited lead, and for a
         // further attempt. Neither has replaced a response.
-        let record = records.store.read(&records.key, records.deadline())?;
+        let record = records.call().read(&records.key)?;
         if record.is_some_and(|record| record.epoch == awaited.epoch || record.attempt > 1) {
             self.ignored_epoch = Some(current.epoch);
         } else if let Some(ticket) = records.request()? {

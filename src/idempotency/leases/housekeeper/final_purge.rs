@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use super::{Housekeeper, PURGE_BATCH};
-use crate::platform::clock;
-use crate::store::{self, Token};
+use crate::idempotency::calls::Purpose;
+use crate::store::Token;
 
 /// The average number of leads per final purge. The choice is random, because the tables of such a
 /// program share no counter.
@@ -20,7 +20,7 @@ impl Housekeeper {
     /// table has already purged or its store is failing.
     pub fn purge_if_short_lived(&self, leads: u64) {
         // A custom store's calls stay predictable, and the other stores expire records themselves.
-        if !store::is_built_in_sql(&*self.store) || self.health.is_unavailable_for(Duration::ZERO) {
+        if !self.calls.capabilities().needs_purges || self.calls.is_failing() {
             return;
         }
         let has_purged = std::mem::replace(&mut self.state.lock().has_purged, true);
@@ -29,9 +29,8 @@ impl Housekeeper {
         }
         // A closed table has released the store's file. The guard closes that file again, because a
         // forked child could otherwise not open it.
-        let _attachment = self.store.attach_table();
-        // A failure is not logged, because a healthy store may need longer than the timeout.
-        let _ = self.store.purge(batch_size(leads), clock::instant_after(TIMEOUT));
+        let _attachment = self.calls.store().attach_table();
+        let _ = self.calls.start(Purpose::Optional { limit: TIMEOUT }).purge(batch_size(leads));
     }
 }
 

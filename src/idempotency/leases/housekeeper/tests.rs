@@ -30,23 +30,6 @@ fn many_records_that_expire_soon_are_purged_soon() {
     assert!(soon <= from_now(Duration::from_secs(5)), "{}", hour - soon);
 }
 
-/// Otherwise the log would report a stopped Redis server as available again.
-#[test]
-fn purge_without_a_server_call_leaves_health_unchanged() {
-    let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
-    let housekeeper = &table.shared.housekeeper;
-    let health = &table.shared.health;
-    let is_unavailable_after = |purged| {
-        health.record(&Err::<(), _>(Error::store("it is stopped")));
-        housekeeper.record_purge(&purged);
-        health.is_unavailable_for(Duration::ZERO)
-    };
-    assert!(is_unavailable_after(Ok(0)));
-    assert!(!is_unavailable_after(Ok(1)));
-    assert!(is_unavailable_after(Err(Error::store("it is stopped"))));
-    assert!(!is_unavailable_after(Ok(0)), "this store asks its server");
-}
-
 #[test]
 fn requested_purge_survives_an_earlier_purge() {
     let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();

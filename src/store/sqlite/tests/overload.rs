@@ -1,8 +1,11 @@
 //! Writes that reach their deadline in the queue.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use super::*;
 use crate::platform::clock::NEVER;
-use crate::store::api::call_context::{self, GRACE_PERIOD, Priority};
+use crate::store::api::call_context::{self, GRACE_PERIOD, Precondition, Priority};
 
 const SETTLEMENT: Priority = Priority::Settlement { due: NEVER };
 
@@ -65,4 +68,32 @@ fn settlement_does_not_wait_longer_for_a_stuck_writer() {
         start.elapsed() < GRACE_PERIOD
     };
     assert!((0..3).any(ends_at_once));
+}
+
+impl Precondition for AtomicBool {
+    fn holds(&self) -> bool {
+        self.load(Ordering::Relaxed)
+    }
+}
+
+#[test]
+fn queued_claim_is_not_applied_once_its_precondition_has_failed() {
+    let (_file, store) = store();
+    let is_open = Arc::new(AtomicBool::new(true));
+    let (writer, waiting) = store.file.writer.hold();
+    let (claimed, trace) = thread::scope(|scope| {
+        let caller = scope.spawn(|| {
+            let claim =
+                || call_context::traced(|| store.claim(&key(0), &Claim::for_test(), soon()));
+            call_context::with_precondition(Arc::clone(&is_open) as _, claim)
+        });
+        while waiting() == 0 {
+            thread::yield_now();
+        }
+        is_open.store(false, Ordering::Relaxed);
+        drop(writer);
+        caller.join().unwrap()
+    });
+    assert_eq!((claimed.unwrap_err(), trace.queued_for), (call_context::stopped(), None));
+    assert!(Store::read(&store, &key(0), soon()).unwrap().is_none());
 }

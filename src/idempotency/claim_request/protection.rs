@@ -5,33 +5,31 @@
 //!   cannot tell such a claim from a recovery, so the request first claims without taking over, and
 //!   reads the record only if its leader turns out to be lost.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use super::ClaimRequest;
+use super::hook::RecordWriter;
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::hook::{RecordWriter, StoreWriter};
-use crate::idempotency::request::{ClaimRequest, PERMANENT_TTL};
-use crate::store::{Claim, Claimed, Record, RecordKey, RecordState, Store};
+use crate::idempotency::calls::Call;
+use crate::idempotency::retention::PERMANENT_TTL;
+use crate::store::{Claim, Claimed, Record, RecordKey, RecordState};
 
 impl ClaimRequest {
     /// Returns whether this request may start a new key only in a durable store. A recovery or a
     /// lock accepts an earlier attempt, so it does not rely on the store to remember one.
-    pub(super) fn needs_durable_store(&self) -> bool {
+    pub(in crate::idempotency) fn needs_durable_store(&self) -> bool {
         self.is_at_most_once_set && !self.may_take_over()
     }
 
     /// Rejects a new key if the store would lose it. A key that the store already has is still
     /// replayed, followed or reported as blocked.
-    pub(super) fn check_durability(
-        &self,
-        store: &dyn Store,
-        deadline: Instant,
-    ) -> Result<(), Error> {
+    pub(in crate::idempotency) fn check_durability(&self, call: &Call<'_>) -> Result<(), Error> {
         if !self.needs_durable_store() {
             return Ok(());
         }
-        match store.check_durability(&self.key, deadline) {
+        match call.check_durability(&self.key) {
             Err(rejection) if rejection.kind() == ErrorKind::Invalid => {
-                let record = store.read(&self.key, deadline)?;
+                let record = call.read(&self.key)?;
                 let is_new = record.is_none_or(|record| record.state == RecordState::Released);
                 if is_new { Err(rejection) } else { Ok(()) }
             }
@@ -43,19 +41,19 @@ impl ClaimRequest {
     ///
     /// A request whose TTL or lease is endless reads nothing. A store may hold lost leads of such
     /// requests that never expire, and they look the same as blocked keys.
-    pub(super) fn reads_before_takeover(&self) -> bool {
+    pub(in crate::idempotency) fn reads_before_takeover(&self) -> bool {
         let is_endless = self.ttl >= PERMANENT_TTL || self.lease.is_none();
         !(self.recover || self.at_most_once || is_endless)
     }
 
     /// Returns whether this request may not take over from the record's leader, once that is lost.
-    pub(super) fn is_blocked_by(&self, record: &Record) -> bool {
+    pub(in crate::idempotency) fn is_blocked_by(&self, record: &Record) -> bool {
         let is_protected = record.state == RecordState::InProgress && record.expires_in.is_none();
         !self.may_take_over() || self.reads_before_takeover() && is_protected
     }
 
     /// Returns `claim` as it is first sent.
-    pub(super) fn first_claim<'c>(&self, claim: &Claim<'c>) -> Claim<'c> {
+    pub(in crate::idempotency) fn first_claim<'c>(&self, claim: &Claim<'c>) -> Claim<'c> {
         Claim { take_over: claim.take_over && !self.reads_before_takeover(), ..*claim }
     }
 
@@ -78,16 +76,5 @@ impl ClaimRequest {
             Some(_) => writer.claim(key, &self.first_claim(claim)),
             None => writer.claim(key, claim),
         }
-    }
-
-    /// Like [`send_claim`](Self::send_claim), for the request's own key outside of a transaction.
-    pub(super) fn send_to_store(
-        &self,
-        store: &dyn Store,
-        claim: &Claim<'_>,
-        deadline: Instant,
-    ) -> Result<Claimed, Error> {
-        let writer = &mut StoreWriter { store, deadline };
-        self.send_claim(writer, &self.key, claim, || store.read(&self.key, deadline))
     }
 }

@@ -12,23 +12,35 @@ use crate::platform::sync::{AtomicBool, AtomicU64};
 /// Minimum time between two warnings about an overload.
 const OVERLOAD_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Calls also queue while maintenance locks the store's table. For this long afterwards, a queue is
+/// therefore no sign of an overload.
+const TABLE_LOCK_MEMORY: Duration = Duration::from_secs(10);
+
 #[derive(Default)]
-pub(crate) struct StoreHealth {
+pub(super) struct StoreHealth {
     /// When the current series of failures began, or 0 if the last call succeeded.
     failing_since: AtomicU64,
     /// The earliest time of the next warning about an overload.
     next_overload_warning: AtomicU64,
     has_warned_of_rejection: AtomicBool,
+    has_purge_failed: AtomicBool,
 }
 
 impl StoreHealth {
-    /// Records a failed check of the store's durability. The first rejection is logged, because an
-    /// HTTP server tells its clients only that it is unavailable. The caller must not hold a lock.
-    pub fn record_failed_check(&self, error: &Error) {
-        if error.kind() != ErrorKind::Invalid {
-            self.record::<()>(&Err(error.clone()));
-        } else if !self.has_warned_of_rejection.swap(true, Ordering::Relaxed) {
+    /// Logs the first failed check of the store's durability, because an HTTP server tells its
+    /// clients only that it is unavailable. The caller must not hold a lock.
+    pub fn record_rejection(&self, error: &Error) {
+        if !self.has_warned_of_rejection.swap(true, Ordering::Relaxed) {
             log::warn!(target: "onceflight", "new keys are rejected: {error}");
+        }
+    }
+
+    /// Records the result of a purge. A store that expires records by itself returns 0 without
+    /// contacting the server, so that result proves nothing unless the previous purge failed.
+    pub fn record_purge(&self, result: &Result<usize, Error>) {
+        let has_failed_before = self.has_purge_failed.swap(result.is_err(), Ordering::Relaxed);
+        if has_failed_before || !matches!(result, Ok(0)) {
+            self.record(result);
         }
     }
 
@@ -44,7 +56,11 @@ impl StoreHealth {
                 }
             }
             // The store responds in these cases, so queued callers must not fail without a call.
-            Err(error) if error.is_contended() || error.is_table_locked() => {}
+            Err(error) if error.is_contended() => {}
+            Err(error) if error.is_table_locked() => {
+                let until = clock::from_now(TABLE_LOCK_MEMORY);
+                self.next_overload_warning.fetch_max(until, Ordering::Relaxed);
+            }
             // An overload is no outage, because the store responds to the calls that reach it.
             Err(error) if error.is_busy() => {
                 if self.take_overload_warning() {
@@ -81,7 +97,7 @@ impl StoreHealth {
     }
 }
 
-#[cfg(all(test, any(feature = "servers", feature = "sqlite")))]
+#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -92,5 +108,28 @@ mod tests {
         health.record::<()>(&Err(Error::busy("all connections were in use")));
         assert!(!health.is_unavailable_for(Duration::ZERO));
         assert!(!health.take_overload_warning());
+    }
+
+    #[cfg(feature = "postgres")]
+    #[test]
+    fn queue_behind_a_locked_table_is_no_overload() {
+        let health = StoreHealth::default();
+        health.record::<()>(&Err(Error::store("the table is locked").with_table_locked()));
+        assert!(!health.take_overload_warning());
+    }
+
+    /// Otherwise the log would report a stopped Redis server as available again.
+    #[test]
+    fn purge_without_a_server_call_leaves_health_unchanged() {
+        let health = StoreHealth::default();
+        let is_unavailable_after = |purged| {
+            health.record(&Err::<(), _>(Error::store("it is stopped")));
+            health.record_purge(&purged);
+            health.is_unavailable_for(Duration::ZERO)
+        };
+        assert!(is_unavailable_after(Ok(0)));
+        assert!(!is_unavailable_after(Ok(1)));
+        assert!(is_unavailable_after(Err(Error::store("it is stopped"))));
+        assert!(!is_unavailable_after(Ok(0)), "this store asks its server");
     }
 }

@@ -12,45 +12,43 @@
 //! | before a checkpoint or a response is stored | [`LeadHook::encode_checkpoint`], [`LeadHook::encode_response`] | change its stored form |
 //! | after the store has settled the lead | [`LeadHook::after_settle`] | delete its note |
 //!
-//! Hooks run without any lock, and may block on the store until the given deadline.
+//! Hooks run without any lock, and reach the store only through the given call.
 
-use std::borrow::Cow;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use super::leases::{Notes, Timing};
-use super::request::ClaimRequest;
-use super::table::StoreTable;
+use super::ClaimRequest;
 use crate::error::Error;
-use crate::store::{
-    Claim, Claimed, Held, RecordKey, Release, Response, Settled, Store, Transaction,
-};
+use crate::idempotency::calls::{Call, Calls};
+use crate::idempotency::leases::LeadHook;
+use crate::store::{Claim, Claimed, Held, RecordKey, Release, Response, Settled, Transaction};
 
-/// Creates the hook of a [`Request`](super::Request) once all its options are known.
+/// Creates the hook of a request once all its options are known.
 pub(crate) trait HookFactory: Sync {
-    fn create(&self, table: &StoreTable, request: &ClaimRequest) -> Option<Box<dyn Hook>>;
+    fn create(&self, calls: &Calls, request: &ClaimRequest) -> Option<Box<dyn Hook>>;
 }
 
 /// Takes part in the claims of one request.
 pub(crate) trait Hook: Send + Sync {
     /// Returns another record to claim, or `None` to claim the request's current record.
+    /// `is_unrecorded` says that this process holds a response for the current record, which must
+    /// be served even if the store is unavailable.
     fn before_claim(
         &mut self,
-        table: &StoreTable,
+        call: &Call<'_>,
         request: &ClaimRequest,
-        deadline: Instant,
+        is_unrecorded: bool,
     ) -> Result<Option<Target>, Error>;
 
     /// Reviews the store's result. Any further writes must go through `writer`, so that they share
     /// the claim's transaction.
     fn after_claim(
         &mut self,
-        table: &StoreTable,
+        call: &Call<'_>,
         writer: &mut dyn RecordWriter,
         request: &ClaimRequest,
         claim: &Claim<'_>,
         claimed: Claimed,
-        deadline: Instant,
     ) -> Result<Review, Error>;
 
     /// Returns whether [`after_claim`](Self::after_claim) may call the store.
@@ -60,9 +58,8 @@ pub(crate) trait Hook: Send + Sync {
     /// a record and fingerprint to claim instead, or `None` to report the mismatch.
     fn on_mismatch(
         &mut self,
-        table: &StoreTable,
+        call: &Call<'_>,
         request: &ClaimRequest,
-        deadline: Instant,
     ) -> Result<Option<Target>, Error>;
 
     /// Returns whether a record with the fingerprint `stored` is certainly a mismatch. The table
@@ -70,23 +67,6 @@ pub(crate) trait Hook: Send + Sync {
     fn confirms_mismatch(&self, request: &ClaimRequest, stored: Option<&[u8]>) -> bool;
 
     fn clone_box(&self) -> Box<dyn Hook>;
-}
-
-/// Takes part in the settling of one lead.
-pub(crate) trait LeadHook: Send + Sync {
-    /// Runs once before the leader receives its lead, unless the lead is inside a transaction. This
-    /// method can't fail the request.
-    fn before_work(&self, notes: &Notes, key: &RecordKey, held: Held, lease: Option<Duration>);
-
-    /// Returns the stored form of a checkpoint.
-    fn encode_checkpoint<'c>(&self, data: &'c [u8]) -> Cow<'c, [u8]>;
-
-    /// Returns the stored form of a response.
-    fn encode_response(&self, response: &Response) -> Response;
-
-    /// Called after a lead outside of a transaction has ended. A hook that has written no note must
-    /// call [`Notes::clear_if_recovered`].
-    fn after_settle(&self, notes: &Notes, lead: &SettledLead<'_>);
 }
 
 /// A record to claim, and the fingerprint to claim it with.
@@ -107,25 +87,6 @@ pub(crate) enum Review {
     Redirect(Target),
 }
 
-pub(crate) struct SettledLead<'a> {
-    pub key: &'a RecordKey,
-    pub held: Held,
-    pub settlement: Settlement<'a>,
-    /// Whether the lead used `recover` to take over from a lost leader.
-    pub has_recovered: bool,
-    pub timing: Timing,
-}
-
-#[derive(Clone, Copy)]
-pub(crate) enum Settlement<'a> {
-    /// The work produced this response. The duration is its remaining TTL.
-    Completed(&'a Response, Duration),
-    /// Neither this attempt nor an earlier one had any effect.
-    Cancelled,
-    /// The outcome is unknown.
-    Abandoned,
-}
-
 /// Writes records, either directly or inside the caller's transaction.
 pub(crate) trait RecordWriter {
     fn is_transaction(&self) -> bool;
@@ -140,12 +101,7 @@ pub(crate) trait RecordWriter {
     fn release(&mut self, key: &RecordKey, held: Held, release: Release) -> Result<Settled, Error>;
 }
 
-pub(super) struct StoreWriter<'a> {
-    pub store: &'a dyn Store,
-    pub deadline: Instant,
-}
-
-pub(super) struct TransactionWriter<'a, T: Transaction> {
+pub(in crate::idempotency) struct TransactionWriter<'a, T: Transaction> {
     pub tx: &'a mut T,
     pub store: &'a T::Store,
 }
@@ -156,13 +112,13 @@ impl Clone for Box<dyn Hook> {
     }
 }
 
-impl RecordWriter for StoreWriter<'_> {
+impl RecordWriter for &Call<'_> {
     fn is_transaction(&self) -> bool {
         false
     }
 
     fn claim(&mut self, key: &RecordKey, claim: &Claim<'_>) -> Result<Claimed, Error> {
-        self.store.claim(key, claim, self.deadline)
+        Call::claim(self, key, claim)
     }
 
     fn complete(
@@ -172,11 +128,11 @@ impl RecordWriter for StoreWriter<'_> {
         response: &Response,
         ttl: Duration,
     ) -> Result<Settled, Error> {
-        self.store.complete(key, held, response, ttl, self.deadline)
+        Call::complete(self, key, held, response, ttl)
     }
 
     fn release(&mut self, key: &RecordKey, held: Held, release: Release) -> Result<Settled, Error> {
-        self.store.release(key, held, release, self.deadline)
+        Call::release(self, key, held, release)
     }
 }
 

@@ -1,0 +1,105 @@
+//! The reasons for calling the store, and the rules that follow from each.
+//!
+//! | purpose | timeout | in the queue for a connection | health |
+//! |-|-|-|-|
+//! | `Claim` | the caller's limit | ordinary, after its [admission](super::admission) | recorded |
+//! | `Grant` | the caller's limit | must finish | recorded |
+//! | `Heartbeat` | a quarter of the lease | first | recorded |
+//! | `Renewal` | the store timeout; short in an outage | first | recorded |
+//! | `Settlement` | as for `Renewal`; restarts | must finish, and is urgent once due | recorded |
+//! | `Retry` | the store timeout, and extra time; restarts | urgent | recorded |
+//! | `Cleanup` | its limit | urgent | recorded |
+//! | `Purge` | the store timeout | ordinary | recorded |
+//! | `Operation` | its limit; restarts | ordinary | the caller gets the error instead |
+//! | `Optional` | its limit | ordinary | ignored |
+//!
+//! No limit exceeds the store timeout. A timeout *restarts* for as long as the store responds, so a
+//! call with many requests finishes on a distant or contended store too.
+
+use std::time::Duration;
+
+use super::health::StoreHealth;
+use crate::platform::clock::{FOREVER, NEVER, Timestamp};
+use crate::store::api::call_context::Priority;
+
+/// The timeout of a leader's write once the store has been unavailable for a whole store timeout.
+/// Otherwise every leader would wait for the full timeout in turn.
+const OUTAGE_TIMEOUT: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose {
+    /// Claims keys for callers that have no lead yet.
+    Claim { limit: Duration },
+    /// Prepares a granted lead for its caller. A failure would waste the claim.
+    Grant { limit: Duration, is_urgent: bool },
+    /// Renews leases whose heartbeat was scheduled for `due`.
+    Heartbeat { lease: Option<Duration>, due: Timestamp },
+    /// Renews a lease because its leader has asked for that.
+    Renewal,
+    /// Writes a leader's outcome or checkpoint. It overtakes ordinary calls from the time `due`.
+    Settlement { due: Timestamp },
+    /// Writes a response that the store has failed to accept before.
+    Retry { extra_time: Duration },
+    /// Releases a claim or lead without an owner, whose key is blocked meanwhile.
+    Cleanup { limit: Duration },
+    /// Deletes expired records in the background.
+    Purge,
+    /// Reads or deletes records for a caller that gets no lead.
+    Operation { limit: Duration },
+    /// Does something that the table can do without. Its limit may be too short for a healthy store.
+    Optional { limit: Duration },
+}
+
+impl Purpose {
+    /// An [`Operation`](Self::Operation) with the whole store timeout.
+    pub const OPERATION: Self = Self::Operation { limit: FOREVER };
+
+    /// An [`Optional`](Self::Optional) call with the whole store timeout.
+    pub const OPTIONAL: Self = Self::Optional { limit: FOREVER };
+
+    pub(super) fn timeout(self, store_timeout: Duration, health: &StoreHealth) -> Duration {
+        let limit = match self {
+            Self::Claim { limit }
+            | Self::Grant { limit, .. }
+            | Self::Cleanup { limit }
+            | Self::Operation { limit }
+            | Self::Optional { limit } => limit,
+            // If one heartbeat hangs, there is time for more.
+            Self::Heartbeat { lease, .. } => lease.map_or(FOREVER, |lease| lease / 4),
+            Self::Renewal | Self::Settlement { .. } if health.is_unavailable_for(store_timeout) => {
+                OUTAGE_TIMEOUT
+            }
+            Self::Renewal | Self::Settlement { .. } | Self::Purge => FOREVER,
+            Self::Retry { extra_time } => return store_timeout.saturating_add(extra_time),
+        };
+        store_timeout.min(limit)
+    }
+
+    /// Returns whether the timeout restarts while the store responds.
+    pub(super) fn restarts_timeout(self) -> bool {
+        matches!(
+            self,
+            Self::Renewal | Self::Settlement { .. } | Self::Retry { .. } | Self::Operation { .. }
+        )
+    }
+
+    /// Returns the priority of a request. `is_late` says that the call's first deadline has passed.
+    pub(super) fn priority(self, is_late: bool) -> Priority {
+        match self {
+            Self::Heartbeat { .. } | Self::Renewal => Priority::Renewal,
+            Self::Settlement { due } if !is_late => Priority::Settlement { due },
+            Self::Grant { is_urgent: false, .. } => Priority::Settlement { due: NEVER },
+            Self::Grant { .. }
+            | Self::Settlement { .. }
+            | Self::Retry { .. }
+            | Self::Cleanup { .. } => Priority::URGENT,
+            Self::Claim { .. } | Self::Purge | Self::Operation { .. } | Self::Optional { .. } => {
+                Priority::Ordinary
+            }
+        }
+    }
+
+    pub(super) fn records_health(self) -> bool {
+        !matches!(self, Self::Operation { .. } | Self::Optional { .. })
+    }
+}
