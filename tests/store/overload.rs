@@ -128,6 +128,8 @@ fn batch_that_was_never_sent_is_not_released() {
 fn claim_in_the_queue_is_not_sent_after_the_table_has_closed() {
     let distant = Distant::new();
     let flaky = Flaky::wrap(distant.store.clone());
+    // A wrapper might have claimed elsewhere, so it gets a release even for an unsent claim.
+    flaky.every(Operation::Withdraw, Fault::Fail);
     let table = options().over(flaky.clone()).unwrap();
     let before = distant.proxy.messages_received();
     let reads = with_readers(&*distant.store, |_| {
