@@ -178,7 +178,8 @@ impl<'a> Call<'a> {
         loop {
             let now = Instant::now();
             let deadline = self.deadline.get();
-            let priority = self.purpose.priority(now >= self.first_deadline);
+            let priority =
+                self.purpose.priority(self.first_deadline.saturating_duration_since(now));
             let (result, trace) = call_context::with_priority(priority, || {
                 call_context::traced(|| request(&*self.calls.0.store, deadline))
             });

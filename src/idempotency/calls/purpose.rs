@@ -19,7 +19,7 @@
 use std::time::Duration;
 
 use super::health::StoreHealth;
-use crate::platform::clock::{FOREVER, NEVER, Timestamp};
+use crate::platform::clock::{FOREVER, NEVER, Timestamp, from_now};
 use crate::store::api::call_context::Priority;
 
 /// The timeout of a leader's write once the store has been unavailable for a whole store timeout.
@@ -83,11 +83,13 @@ impl Purpose {
         )
     }
 
-    /// Returns the priority of a request. `is_late` says that the call's first deadline has passed.
-    pub(super) fn priority(self, is_late: bool) -> Priority {
+    /// Returns the priority of a request. `time_left` is the time until the call's first deadline.
+    pub(super) fn priority(self, time_left: Duration) -> Priority {
         match self {
             Self::Heartbeat { .. } | Self::Renewal => Priority::Renewal,
-            Self::Settlement { due } if !is_late => Priority::Settlement { due },
+            Self::Settlement { due } if !time_left.is_zero() => {
+                Priority::Settlement { due: due.min(from_now(time_left)) }
+            }
             Self::Grant { is_urgent: false, .. } => Priority::Settlement { due: NEVER },
             Self::Grant { .. }
             | Self::Settlement { .. }
