@@ -1,7 +1,8 @@
 //! Controls `workers/server.py`, and records what it reports.
 //!
-//! The line `PATH KEY` starts a call, and an empty line lets the long jobs end. The server reports
-//! `EVENT KEY DETAIL` when work runs, and when a call ends.
+//! The line `PATH KEY` starts a call, and an empty line lets the held jobs end. `close` closes the
+//! table, and `exit` ends the program normally. The server reports `EVENT KEY DETAIL` when work runs,
+//! and when a call ends.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
@@ -18,6 +19,8 @@ use crate::worker::{built_file, python};
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 pub enum Caller {
     Threads,
+    /// Threads that call `run_many`.
+    Batches,
     Tasks,
     Wsgi,
     Asgi,
@@ -29,10 +32,33 @@ pub enum Caller {
 pub struct Settings<'a> {
     pub caller: Caller,
     pub url: &'a str,
+    pub timeout: Option<u64>,
+    /// The duration of [`Work::Timed`].
+    pub work: u64,
+    /// The callers of a table pad their keys to this length. A batch pads only its first key.
+    pub min_key_len: usize,
+    pub options: Options,
+}
+
+/// The options of the table, in seconds. The proxy takes only the lease, and always has
+/// `at_most_once`.
+#[derive(Clone, Copy, Serialize)]
+pub struct Options {
     pub lease: u64,
-    pub timeout: u64,
-    /// The proxy ignores this, because it has no such option.
     pub store_timeout: u64,
+    pub at_most_once: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stale_for: Option<u64>,
+}
+
+#[derive(Clone, Copy)]
+pub enum Work {
+    /// The work ends at once.
+    Short,
+    /// The work lasts for [`Settings::work`].
+    Timed,
+    /// The work lasts until [`Server::end_held_jobs`].
+    Held,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -40,7 +66,7 @@ pub enum Outcome {
     Served,
     /// The caller was told that nothing has run, and that it can try again.
     Rejected,
-    Failed(String),
+    Failed,
 }
 
 pub struct Server {
@@ -50,9 +76,11 @@ pub struct Server {
     /// The key of each execution.
     pub executions: Vec<String>,
     pub outcomes: HashMap<String, Outcome>,
+    /// The number of calls that have succeeded.
+    pub served: usize,
     /// The keys of the rejected calls, in the order of their rejection.
     pub rejected: Vec<String>,
-    /// The number of rejections with each message.
+    /// The number of rejections and failures with each message.
     pub reasons: HashMap<String, usize>,
 }
 
@@ -75,25 +103,34 @@ impl Server {
             calls: 0,
             executions: Vec::new(),
             outcomes: HashMap::new(),
+            served: 0,
             rejected: Vec::new(),
             reasons: HashMap::new(),
         }
     }
 
-    /// Starts a call whose work ends at once.
-    pub fn call(&mut self, key: &str) {
+    /// Starts a call. Each key may be called only once.
+    pub fn call(&mut self, key: &str, work: Work) {
+        let path = match work {
+            Work::Short => "/short",
+            Work::Timed => "/timed",
+            Work::Held => "/held",
+        };
         self.calls += 1;
-        self.send(&format!("/short {key}"));
+        self.send(&format!("{path} {key}"));
     }
 
-    /// Starts a call whose work lasts until [`end_long_jobs`](Self::end_long_jobs).
-    pub fn call_long_job(&mut self, key: &str) {
-        self.calls += 1;
-        self.send(&format!("/long {key}"));
-    }
-
-    pub fn end_long_jobs(&mut self) {
+    pub fn end_held_jobs(&mut self) {
         self.send("");
+    }
+
+    pub fn close_table(&mut self) {
+        self.send("close");
+    }
+
+    pub fn exit(&mut self) {
+        self.send("exit");
+        assert!(self.process.wait().unwrap().success(), "the server has failed at its exit");
     }
 
     /// Records the events that have arrived, and returns the number of unfinished calls.
@@ -107,21 +144,27 @@ impl Server {
                     self.executions.push(key);
                     continue;
                 }
-                "served" => Outcome::Served,
+                "served" => {
+                    self.served += 1;
+                    Outcome::Served
+                }
                 "rejected" => {
                     self.rejected.push(key.clone());
-                    *self.reasons.entry(detail).or_default() += 1;
                     Outcome::Rejected
                 }
-                _ => Outcome::Failed(detail),
+                _ => Outcome::Failed,
             };
+            if outcome != Outcome::Served {
+                *self.reasons.entry(detail).or_default() += 1;
+            }
             self.outcomes.insert(key, outcome);
         }
         self.calls - self.outcomes.len()
     }
 
-    pub fn has_served(&self, keys: &[String]) -> bool {
-        keys.iter().all(|key| self.outcomes[key] == Outcome::Served)
+    /// Returns how many of these keys' calls have not succeeded.
+    pub fn count_unserved(&self, keys: &[String]) -> usize {
+        keys.iter().filter(|key| self.outcomes[*key] != Outcome::Served).count()
     }
 
     fn send(&mut self, line: &str) {

@@ -12,12 +12,15 @@ import threading
 import time
 from types import SimpleNamespace
 
-from onceflight import Overloaded, StoreFailed, Table, asgi, wsgi
+from onceflight import Closed, Overloaded, StoreFailed, Table, asgi, wsgi
 
 settings = SimpleNamespace(**json.loads(sys.argv[1]))
-OPTIONS = {"at_most_once": True, "lease": settings.lease, "store_timeout": settings.store_timeout}
-LONG = "/long"
-long_jobs_may_end = threading.Event()
+OPTIONS = settings.options
+TIMED = "/timed"
+HELD = "/held"
+KEYS_PER_BATCH = 8
+held_jobs_may_end = threading.Event()
+tables = []
 
 
 def report(event, key, detail=""):
@@ -26,18 +29,22 @@ def report(event, key, detail=""):
 
 def work(path, key):
     report("ran", key)
-    if path == LONG:
-        long_jobs_may_end.wait()
+    if path == TIMED:
+        time.sleep(settings.work)
+    elif path == HELD:
+        held_jobs_may_end.wait()
 
 
 async def async_work(path, key):
     report("ran", key)
-    if path == LONG:
-        await asyncio.to_thread(long_jobs_may_end.wait)
+    if path == TIMED:
+        await asyncio.sleep(settings.work)
+    elif path == HELD:
+        await asyncio.to_thread(held_jobs_may_end.wait)
 
 
 def report_error(key, error):
-    report("rejected" if isinstance(error, (Overloaded, StoreFailed)) else "failed", key, error)
+    report("rejected" if isinstance(error, (Overloaded, StoreFailed, Closed)) else "failed", key, error)
 
 
 def report_response(key, status, body):
@@ -48,21 +55,46 @@ def headers_for(key):
     return {"host": "shop.test", "idempotency-key": key, "authorization": "Bearer customer"}
 
 
-def threads():
+def open_table():
     table = Table(settings.url, scope="overload", **OPTIONS)
+    tables.append(table)
+    return table
+
+
+def padded(key):
+    return key.ljust(settings.min_key_len, ".")
+
+
+def threads():
+    table = open_table()
 
     def call(path, key):
-        table.run(key, lambda: work(path, key), timeout=settings.timeout)
+        table.run(padded(key), lambda: work(path, key), timeout=settings.timeout)
+        report("served", key)
+
+    return on_a_thread(call)
+
+
+def batches():
+    table = open_table()
+
+    def call(path, key):
+        def load(keys):
+            work(path, key)
+            return [None] * len(keys)
+
+        keys = [padded(key), *(f"{key} {number}" for number in range(1, KEYS_PER_BATCH))]
+        table.run_many(keys, load, timeout=settings.timeout)
         report("served", key)
 
     return on_a_thread(call)
 
 
 def tasks():
-    table = Table(settings.url, scope="overload", **OPTIONS)
+    table = open_table()
 
     async def call(path, key):
-        await table.aio.run(key, lambda: async_work(path, key), timeout=settings.timeout)
+        await table.aio.run(padded(key), lambda: async_work(path, key), timeout=settings.timeout)
         report("served", key)
 
     return in_a_task(call)
@@ -121,7 +153,7 @@ def proxy():
     starting = asyncio.start_server(backend, "127.0.0.1", backlog=socket.SOMAXCONN, port=0)
     backend_port = asyncio.run_coroutine_threadsafe(starting, loop).result().sockets[0].getsockname()[1]
     flags = ["--backend", f"http://127.0.0.1:{backend_port}", "--listen", f"127.0.0.1:{settings.port}"]
-    flags += ["--store", settings.url, "--at-most-once", "--lease", f"{settings.lease}s"]
+    flags += ["--store", settings.url, "--at-most-once", "--lease", f"{OPTIONS['lease']}s"]
     flags += ["--wait-ms", str(settings.timeout * 1000)]
     process = subprocess.Popen([settings.program, "proxy", *flags], stdout=sys.stderr)
     children.append(process)
@@ -167,7 +199,14 @@ def in_a_task(call):
     return lambda path, key: futures.append(asyncio.run_coroutine_threadsafe(run(path, key), loop))
 
 
-CALLERS = {"Threads": threads, "Tasks": tasks, "Wsgi": wsgi_middleware, "Asgi": asgi_middleware, "Proxy": proxy}
+CALLERS = {
+    "Threads": threads,
+    "Batches": batches,
+    "Tasks": tasks,
+    "Wsgi": wsgi_middleware,
+    "Asgi": asgi_middleware,
+    "Proxy": proxy,
+}
 children = []
 loop = asyncio.new_event_loop()
 threading.Thread(target=loop.run_forever, daemon=True).start()
@@ -176,8 +215,12 @@ try:
     for line in sys.stdin:
         if line.startswith("/"):
             start_call(*line.split())
+        elif line == "close\n":
+            tables[0].close()
+        elif line == "exit\n":
+            sys.exit()
         else:
-            long_jobs_may_end.set()
+            held_jobs_may_end.set()
 finally:
     for child in children:
         child.kill()
