@@ -30,6 +30,8 @@ mod volatile;
 
 // Some helpers are only used by stores that may be disabled.
 #[cfg(feature = "stores")]
+mod batch_isolation;
+#[cfg(feature = "stores")]
 mod connection_limits;
 #[cfg_attr(not(feature = "stores"), allow(dead_code))]
 mod deadlines;
@@ -81,6 +83,8 @@ mod passwords;
 mod postgres_enterprise;
 #[cfg(feature = "postgres")]
 mod postgres_epochs;
+#[cfg(feature = "postgres")]
+mod postgres_plans;
 #[cfg(feature = "postgres")]
 mod postgres_pooler;
 #[cfg(feature = "postgres")]

@@ -2,6 +2,9 @@
 //!
 //! A batch call is a fast path. For each key, it either has the same effect as the single-key call
 //! or returns no result. The table makes the single-key call for every key that has no result.
+//!
+//! On a server, one key must not delay the others, which may belong to unrelated callers. A key
+//! therefore gets no result if its row is locked or its record is large.
 
 use std::time::Duration;
 
@@ -24,7 +27,16 @@ pub struct Completion<'a> {
 const MAX_KEYS: usize = 1000;
 
 /// Maximum number of bytes in one call. A key with a larger payload gets a call of its own.
-const MAX_BYTES: usize = 4 << 20;
+pub(in crate::store) const MAX_BYTES: usize = 4 << 20;
+
+/// A server returns a larger record only to a call of its own. Its transfer takes longer than that
+/// call's round trip.
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
+pub(in crate::store) const MAX_BATCHED_RECORD_LEN: usize = 1 << 20;
+
+/// What [`Store::read`] would return for a key, or `None` if the batch has omitted that key.
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
+pub(in crate::store) type ReadResult = Option<Option<Record>>;
 
 /// The keys of one call to a store.
 pub(crate) struct SubBatch {

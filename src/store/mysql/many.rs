@@ -3,19 +3,25 @@
 //!
 //! A batch of claims first reads the records in a separate round trip, so that replays take no
 //! locks and consume no epochs.
+//!
+//! Each transaction begins by locking those of its rows that are free, and changes no others. It
+//! therefore doesn't wait for a row that another transaction holds.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt::Write;
 use std::mem;
 use std::time::{Duration, Instant};
 
 use mysql::Row;
 
+use super::connection::BatchEnd;
 use super::statements::fill;
 use super::wire::MysqlReply;
 use super::{MysqlStore, durability};
 use crate::error::Error;
+use crate::store::api::batch::ReadResult;
 use crate::store::sql::claim::{ExistingRecord, column};
+use crate::store::sql::many::{is_small_record, read_omitted, records};
 use crate::store::sql::rows::{self, Cells};
 use crate::store::sql::{self, SqlParam, SqlParams, ops};
 use crate::store::{
@@ -23,17 +29,38 @@ use crate::store::{
 };
 
 /// Selects the columns of `Find`, followed by the scope, key and ID. `claim` compares the scope and
-/// key on the client.
-const READ: &str = "SELECT state, epoch, attempt, taken_over, token, 1, fingerprint, nullif(lease_until, {never}) - {now}, expires_at <= {now},
-    watched, coalesce(status, 0) < 0, checkpoint IS NOT NULL, checkpoint, status, body, scope, `key`, id FROM onceflight_records WHERE id IN ";
+/// key on the client. A large record has no state, so it fails to decode and gets no result.
+const READ: &str = "SELECT IF({is_small}, state, NULL), epoch, attempt, taken_over, token, 1, fingerprint, nullif(lease_until, {never}) - {now},
+    expires_at <= {now}, watched, coalesce(status, 0) < 0, checkpoint IS NOT NULL, IF({is_small}, checkpoint, NULL), status,
+    IF({is_small}, body, NULL), scope, `key`, id FROM onceflight_records WHERE id IN {ids}";
 
-const OWNERS: &str = "SELECT token, epoch, state, attempt, id FROM onceflight_records WHERE id IN ";
+/// Omits the rows that the batch has skipped, because a lead that still owns its record would count
+/// as renewed.
+const OWNERS: &str = "SELECT token, epoch, state, attempt, id FROM onceflight_records WHERE id IN {ids} AND locate(id, @onceflight_free)";
 
-/// The columns of `Read`.
-const RECORDS: &str = "SELECT id, scope, `key`, state, fingerprint, epoch, attempt, nullif(lease_until, {never}) - {now},
-    nullif(expires_at, {never}) - {now}, status, body, checkpoint FROM onceflight_records WHERE state <> 4 AND id IN ";
+/// The columns of `Read`. A large record has no state, as in [`READ`].
+const RECORDS: &str = "SELECT id, scope, `key`, IF({is_small}, state, NULL), fingerprint, epoch, attempt, nullif(lease_until, {never}) - {now},
+    nullif(expires_at, {never}) - {now}, status, IF({is_small}, body, NULL), IF({is_small}, checkpoint, NULL)
+    FROM onceflight_records WHERE state <> 4 AND id IN {ids}";
 
-const EPOCHS: &str = "SELECT epoch, id FROM onceflight_records WHERE state <> 4 AND id IN ";
+/// Locks the rows that no other transaction holds, and remembers their IDs.
+const LOCK_FREE_ROWS: &str = "SET @onceflight_free = (SELECT group_concat(id SEPARATOR '')
+    FROM onceflight_records FORCE INDEX (PRIMARY) WHERE id IN {ids} FOR UPDATE SKIP LOCKED);";
+
+/// Replaces `WHERE id = ?`. If the row has been skipped, the ID is empty and matches nothing.
+const WHERE_ID_IS_FREE: &str =
+    "WHERE id = substr(@onceflight_free, locate(?, @onceflight_free), 16)";
+
+/// Aborts the batch if a row has been skipped, by evaluating a subquery that returns two rows. An
+/// `INSERT` cannot leave out some of its values, so the client repeats it without these keys.
+const ABORT_IF_LOCKED: &str = "SELECT group_concat(id SEPARATOR '') INTO @onceflight_locked
+    FROM onceflight_records FORCE INDEX (PRIMARY) WHERE id IN {ids} AND NOT locate(id, coalesce(@onceflight_free, ''));
+    SELECT (SELECT 1 UNION ALL SELECT 2 FROM DUAL WHERE @onceflight_locked IS NOT NULL);";
+
+/// How often a batch of claims tries its `INSERT`, while other transactions keep locking its keys.
+const MAX_INSERT_ATTEMPTS: usize = 3;
+
+const EPOCHS: &str = "SELECT epoch, id FROM onceflight_records WHERE state <> 4 AND id IN {ids}";
 
 const INSERT: &str = "INSERT INTO onceflight_records
     (id, scope, `key`, fingerprint, state, token, attempt, taken_over, lease_until, keep, expires_at, watched, created_at) VALUES ";
@@ -49,28 +76,8 @@ pub(super) fn claim(
     let highest_seen = store.highest.get();
     let mut rows = read_claimed(store, claims, deadline)?;
     let vacant = claims.iter().filter(|(key, claim)| is_vacant(key, claim, rows.get(&key.id())));
-    let vacant: Vec<_> = vacant.collect();
-    if let Some((first, _)) = vacant.first() {
-        let mut insert = INSERT.to_owned();
-        let new_row = fill(NEW_ROW);
-        for (key, claim) in &vacant {
-            let id = key.id().0;
-            let lease = claim.lease.into();
-            let keep = claim.keep.into();
-            let scope = key.scope().into();
-            let name = key.key().into();
-            let fingerprint = claim.fingerprint.into();
-            let token = (&claim.token.0).into();
-            let values = [(&id).into(), scope, name, fingerprint, token, lease, keep, lease, keep];
-            append_with_literals(&mut insert, &new_row, &values);
-            insert.push(',');
-        }
-        insert.pop();
-        insert.push(' ');
-        insert.push_str(include_str!("sql/claim_many.sql"));
-        let read = fill(READ) + &ids(vacant.iter().map(|(key, _)| *key));
-        rows.extend(change(store, first.id(), &insert, &read, true, deadline)?);
-    }
+    let inserted = insert_unlocked(store, vacant.copied().collect(), deadline)?;
+    rows.extend(inserted);
     let outcome = |(key, claim): &(&RecordKey, Claim<'_>)| {
         let id = key.id();
         let row = rows.get(&key.id())?;
@@ -81,6 +88,49 @@ pub(super) fn claim(
     Ok(results)
 }
 
+/// Inserts the records of those claims whose rows are not locked, and returns the rows from
+/// [`READ`].
+fn insert_unlocked(
+    store: &MysqlStore,
+    mut claims: Vec<(&RecordKey, Claim<'_>)>,
+    deadline: Instant,
+) -> Result<HashMap<RecordId, Row>, Error> {
+    for _ in 0..MAX_INSERT_ATTEMPTS {
+        let keys: Vec<_> = claims.iter().map(|(key, _)| *key).collect();
+        let changes = for_keys(ABORT_IF_LOCKED, &keys) + &insert_statement(&claims);
+        let locked = match change(store, &keys, &changes, &for_keys(READ, &keys), true, deadline)? {
+            BatchEnd::Committed(reply) => return Ok(by_id(reply)),
+            // The upload may have been too slow. Single calls have their own timeouts, and report
+            // any other cause.
+            BatchEnd::Aborted { locked } if locked.is_empty() => break,
+            BatchEnd::Aborted { locked } => locked,
+        };
+        let locked: HashSet<_> = locked.chunks(size_of::<RecordId>()).collect();
+        claims.retain(|(key, _)| !locked.contains(&key.id().0[..]));
+    }
+    Ok(HashMap::new())
+}
+
+fn insert_statement(claims: &[(&RecordKey, Claim<'_>)]) -> String {
+    let mut insert = INSERT.to_owned();
+    let new_row = fill(NEW_ROW);
+    for (key, claim) in claims {
+        let id = key.id().0;
+        let lease = claim.lease.into();
+        let keep = claim.keep.into();
+        let scope = key.scope().into();
+        let name = key.key().into();
+        let fingerprint = claim.fingerprint.into();
+        let token = (&claim.token.0).into();
+        let values = [(&id).into(), scope, name, fingerprint, token, lease, keep, lease, keep];
+        append_with_literals(&mut insert, &new_row, &values);
+        insert.push(',');
+    }
+    insert.pop();
+    insert.push(' ');
+    insert + include_str!("sql/claim_many.sql")
+}
+
 /// Reads the records of a batch of claims. If an earlier call with the same tokens was granted a
 /// lead, the log is flushed, because that lead may not be on disk yet.
 fn read_claimed(
@@ -88,7 +138,8 @@ fn read_claimed(
     claims: &[(&RecordKey, Claim<'_>)],
     deadline: Instant,
 ) -> Result<HashMap<RecordId, Row>, Error> {
-    let read = fill(READ) + &ids(claims.iter().map(|(key, _)| *key));
+    let keys: Vec<_> = claims.iter().map(|(key, _)| *key).collect();
+    let read = for_keys(READ, &keys);
     store.pool.with(deadline, |connection| {
         let rows = by_id(connection.query(&read, deadline)?);
         let repeated = claims.iter().find_map(|(key, claim)| {
@@ -158,9 +209,18 @@ pub(super) fn read(
     keys: &[&RecordKey],
     deadline: Instant,
 ) -> Result<Vec<Option<Record>>, Error> {
-    let read = fill(RECORDS) + &ids(keys.iter().copied());
+    read_omitted(store.runner_until(deadline), keys, read_small(store, keys, deadline)?)
+}
+
+/// Like [`read`], in one round trip. A large or corrupt record gets no result.
+pub(super) fn read_small(
+    store: &MysqlStore,
+    keys: &[&RecordKey],
+    deadline: Instant,
+) -> Result<Vec<ReadResult>, Error> {
+    let read = for_keys(RECORDS, keys);
     let mut reply = store.pool.with(deadline, |connection| connection.query(&read, deadline))?;
-    ops::records(keys, &reply.results.pop().unwrap_or_default())
+    records(keys, &reply.results.pop().unwrap_or_default())
 }
 
 /// Evicts the records of `keys`. The update matches only epochs that were read beforehand. Even if
@@ -173,11 +233,14 @@ pub(super) fn evict(
     keys: &[&RecordKey],
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
-    let Some(first) = keys.first() else { return Ok(Vec::new()) };
-    let look = EPOCHS.to_owned() + &ids(keys.iter().copied());
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
+    let look = for_keys(EPOCHS, keys);
     let epochs =
         || store.pool.with(deadline, |connection| connection.query(&look, deadline)).map(by_id);
     let mut found = epochs()?;
+    let text = if_free(store, MysqlStatement::Evict);
     let mut changes = String::new();
     for key in keys {
         let id = key.id();
@@ -185,13 +248,13 @@ pub(super) fn evict(
         let epoch = SqlParam::Int(Cells { row, id }.number(0)?);
         let params = [("id", (&id.0).into()), ("epoch", epoch)];
         let values = store.texts.in_order(MysqlStatement::Evict, &params);
-        append_with_literals(&mut changes, store.texts.own(MysqlStatement::Evict), &values);
+        append_with_literals(&mut changes, &text, &values);
         changes.push(';');
     }
     if changes.pop().is_some() {
-        // `change` also succeeds if the request was too large to send, so read the records again to
-        // see which ones were evicted.
-        change(store, first.id(), &changes, "SELECT 1", false, deadline)?;
+        // `change` skips locked rows, and sends no request that is too large. The records are read
+        // again to see which ones were evicted.
+        change(store, keys, &changes, "SELECT 1", false, deadline)?;
         found = epochs()?;
     }
     Ok(keys.iter().map(|key| !found.contains_key(&key.id())).collect())
@@ -207,18 +270,22 @@ fn settle<'a>(
     goal: RecordState,
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
-    let Some((first, _)) = leads.first() else { return Ok(Vec::new()) };
+    let text = if_free(store, statement);
     let mut changes = String::new();
     for (at, (key, held)) in leads.iter().enumerate() {
         let id = key.id();
         let params: &SqlParams<'_> = &[&sql::lead(&id, held)[..], &params(at)].concat();
         let values = store.texts.in_order(statement, params);
-        append_with_literals(&mut changes, store.texts.own(statement), &values);
+        append_with_literals(&mut changes, &text, &values);
         changes.push(';');
     }
     changes.pop();
-    let look = OWNERS.to_owned() + &ids(leads.iter().map(|(key, _)| *key));
-    let rows = change(store, first.id(), &changes, &look, statement.has_deadline(), deadline)?;
+    let keys: Vec<_> = leads.iter().map(|(key, _)| *key).collect();
+    let look = for_keys(OWNERS, &keys);
+    let rows = match change(store, &keys, &changes, &look, statement.has_deadline(), deadline)? {
+        BatchEnd::Committed(reply) => by_id(reply),
+        BatchEnd::Aborted { .. } => HashMap::new(),
+    };
     let is_done = |(key, held): &(&RecordKey, Held)| {
         let found = rows.get(&key.id()).and_then(|row| rows::owner(row, key.id()).ok());
         found.is_some_and(|found| (found.held, found.state) == (*held, goal))
@@ -226,33 +293,37 @@ fn settle<'a>(
     Ok(leads.iter().map(is_done).collect())
 }
 
-/// Commits `changes` and returns the rows of `select`. If the request does not fit in a packet,
-/// nothing is sent and no rows are returned.
+/// Returns the text of a statement that changes its row only if the batch has locked it.
+fn if_free(store: &MysqlStore, statement: MysqlStatement) -> String {
+    store.texts.own(statement).replace("WHERE id = ?", WHERE_ID_IS_FREE)
+}
+
+/// Locks the free rows of `keys`, commits `changes`, and runs `select`. If there are no keys or the
+/// request does not fit in a packet, nothing is sent and the batch counts as aborted.
 ///
 /// If the request was resent or changed nothing, the rows may show an earlier commit that is not on
-/// disk yet. The log is then flushed on behalf of `id`, which is any record of the batch.
+/// disk yet. The log is then flushed on behalf of any record of the batch.
 fn change(
     store: &MysqlStore,
-    id: RecordId,
+    keys: &[&RecordKey],
     changes: &str,
     select: &str,
     has_deadline: bool,
     deadline: Instant,
-) -> Result<HashMap<RecordId, Row>, Error> {
-    if changes.len() + select.len() > store.server.max_value_size() {
-        return Ok(HashMap::new());
+) -> Result<BatchEnd, Error> {
+    let changes = for_keys(LOCK_FREE_ROWS, keys) + changes;
+    if keys.is_empty() || changes.len() + select.len() > store.server.max_value_size() {
+        return Ok(BatchEnd::Aborted { locked: Vec::new() });
     }
     let mut was_sent = false;
-    let reply = store.pool.with(deadline, |connection| {
+    store.pool.with(deadline, |connection| {
         let is_resent = mem::replace(&mut was_sent, true);
-        let reply = connection.change_many(changes, select, has_deadline, deadline)?;
-        let has_committed = !reply.results.is_empty();
-        if has_committed && (is_resent || reply.changed == 0) {
-            durability::flush_log(connection, id, deadline)?;
+        let end = connection.change_many(&changes, select, has_deadline, deadline)?;
+        if matches!(&end, BatchEnd::Committed(reply) if is_resent || reply.changed == 0) {
+            durability::flush_log(connection, keys[0].id(), deadline)?;
         }
-        Ok(reply)
-    });
-    reply.map(by_id)
+        Ok(end)
+    })
 }
 
 /// Appends a statement with its `?` placeholders replaced by literals.
@@ -274,9 +345,11 @@ fn append_with_literals(text: &mut String, statement: &str, values: &[SqlParam<'
     }
 }
 
-fn ids<'a>(keys: impl Iterator<Item = &'a RecordKey>) -> String {
-    let ids: Vec<_> = keys.map(|key| format!("x'{}'", key.id())).collect();
-    format!("({})", ids.join(","))
+/// Expands the placeholders of a statement about `keys`.
+fn for_keys(template: &str, keys: &[&RecordKey]) -> String {
+    let ids: Vec<_> = keys.iter().map(|key| format!("x'{}'", key.id())).collect();
+    let text = fill(template).replace("{is_small}", &is_small_record());
+    text.replace("{ids}", &format!("({})", ids.join(",")))
 }
 
 /// Indexes the rows of the last result by their last column, the record ID.

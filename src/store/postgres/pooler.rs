@@ -23,8 +23,8 @@ use tokio_postgres::{CancelToken, Client, Error};
 /// Starts a transaction with the settings of `connection::SETUP`. The planner settings matter
 /// because any session may cache a plan and reuse it for later statements.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;
-    SET LOCAL plan_cache_mode TO force_generic_plan; SET LOCAL enable_seqscan TO off; SET LOCAL jit TO off;
-    SET LOCAL lock_timeout TO '100ms'; SET LOCAL statement_timeout TO 0";
+    SET LOCAL plan_cache_mode TO force_generic_plan; SET LOCAL enable_seqscan TO off; SET LOCAL enable_sort TO off;
+    SET LOCAL jit TO off; SET LOCAL lock_timeout TO '100ms'; SET LOCAL statement_timeout TO 0";
 
 /// Returns the backend process ID that the server sent at startup.
 pub(super) fn startup_pid(token: &CancelToken) -> Option<i32> {

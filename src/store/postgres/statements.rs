@@ -1,4 +1,9 @@
 //! The texts of the statements for one schema, and their parameter types.
+//!
+//! A plan outlives the statistics that it was made from. If those describe an almost empty table,
+//! `id = $1` costs the same in the primary key as in the index on `(scope, id)`, which the server
+//! has to read completely. The store's own statements therefore allow only plans that go straight
+//! to their row. See [`LOOKUPS`].
 
 use tokio_postgres::types::Type;
 
@@ -12,6 +17,22 @@ use PostgresStatement::{
     Abandon, Checkpoint, Claim, Complete, Evict, Fence, Find, FindLocked, Forget, Insert, List,
     Look, Purge, Queue, Read, Release, Renew, Replace, Undecided, Unqueue, Watch, Withdraw,
 };
+
+/// The fragments that find the record `$1`: each placeholder, its text in the store's own
+/// statements, and its text in the public ones, whose planner settings are the application's.
+///
+/// - An `UPDATE` or `DELETE` cannot be ordered. `{and_scope}` gives it the record's scope, so that
+///   either index finds the row directly.
+/// - `{by_id}` orders a `SELECT` by ID. Sorting is disabled, so only the primary key provides that
+///   order. After a plain `=`, the planner would drop the order as redundant.
+const LOOKUPS: [(&str, &str, &str); 2] = [
+    (
+        "{and_scope}",
+        " AND scope = (SELECT scope FROM {schema}.onceflight_records WHERE {by_id})",
+        "",
+    ),
+    ("{by_id}", "id = ANY (ARRAY[$1::bytea]) ORDER BY id", "id = $1::bytea"),
+];
 
 /// Returns the types of `$1`, `$2` and so on. The store's own variant of a statement may have one
 /// more trailing parameter than the public variant.
@@ -93,7 +114,7 @@ impl StatementTexts {
 }
 
 /// Keeps either the `{own}…{/own}` or the `{public}…{/public}` sections of a template, as `variant`
-/// selects, and removes the others.
+/// selects, and removes the others. Also inserts that variant's [`LOOKUPS`].
 fn select_variant(variant: &str, template: &str) -> String {
     let mut text = template.to_owned();
     for part in ["own", "public"] {
@@ -103,6 +124,9 @@ fn select_variant(variant: &str, template: &str) -> String {
             let inner = text[from + begin.len()..to].to_owned();
             text.replace_range(from..to + end.len(), if part == variant { &inner } else { "" });
         }
+    }
+    for (placeholder, own, public) in LOOKUPS {
+        text = text.replace(placeholder, if variant == "own" { own } else { public });
     }
     text
 }

@@ -100,6 +100,16 @@ pub(super) fn record(
     Ok(Some(record))
 }
 
+/// Returns the size of the record, if `bounded.lua` has replied that it is too large.
+pub(super) fn oversized(reply: &Value) -> Option<usize> {
+    match reply.as_sequence()? {
+        [Value::BulkString(verdict), Value::Int(len)] if verdict == b"large" => {
+            usize::try_from(*len).ok()
+        }
+        _ => None,
+    }
+}
+
 /// Decodes the reply of `next_epoch.lua`.
 pub(super) fn epoch(id: RecordId, reply: &Value) -> Result<u64, Error> {
     let Value::Int(epoch) = reply else { return Err(unreadable(id)) };

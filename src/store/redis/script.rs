@@ -54,6 +54,9 @@ pub(super) struct Scripts {
     pub forget: Script,
     pub evict: Script,
     pub read: Script,
+    /// The variants for batches, which return only the size of a record that exceeds a limit.
+    pub bounded_claim: Script,
+    pub bounded_read: Script,
     /// Adds a record to its scope's set, after an operation that skipped the index.
     pub update_index: Script,
 }
@@ -78,19 +81,19 @@ impl Scripts {
             needs_replicas: true,
             ..Script::new([&*constants, record, touch, operation].concat(), 1)
         };
+        let bounded = include_str!("lua/bounded.lua");
+        let read = include_str!("lua/read.lua");
+        let claim_after = |check: &str| Script {
+            needs_replicas: true,
+            has_deadline: true,
+            // With an index, a claim waits for a migration until the deadline. The two-step claim
+            // does not update the index, so listings would miss the record.
+            migration_timeout: if settings.has_index { Duration::MAX } else { MIGRATION_TIMEOUT },
+            ..Script::new([&*constants, record, check, fresh, claim].concat(), 2)
+        };
         let mut all = Self {
-            claim: Script {
-                needs_replicas: true,
-                has_deadline: true,
-                // With an index, a claim waits for a migration until the deadline. The two-step
-                // claim does not update the index, so listings would miss the record.
-                migration_timeout: if settings.has_index {
-                    Duration::MAX
-                } else {
-                    MIGRATION_TIMEOUT
-                },
-                ..Script::new([&*constants, record, fresh, claim].concat(), 2)
-            },
+            claim: claim_after(""),
+            bounded_claim: claim_after(bounded),
             next_epoch: Script::new(include_str!("lua/next_epoch.lua").to_owned(), 1),
             claim_migrating: Script {
                 needs_replicas: true,
@@ -105,12 +108,15 @@ impl Scripts {
             release: needs_replicas(record, include_str!("lua/release.lua")),
             forget: needs_replicas(record, include_str!("lua/forget.lua")),
             evict: needs_replicas("", include_str!("lua/evict.lua")),
-            read: operation(include_str!("lua/read.lua")),
+            read: operation(read),
+            bounded_read: operation(&[bounded, read].concat()),
             update_index: Script::new(include_str!("lua/update_index.lua").to_owned(), 1),
         };
         if settings.has_index {
-            let Self { claim, renew, complete, release, forget, evict, .. } = &mut all;
+            let Self { claim, bounded_claim, renew, complete, release, forget, evict, .. } =
+                &mut all;
             *claim = claim.indexed();
+            *bounded_claim = bounded_claim.indexed();
             for script in [renew, complete, release, forget, evict] {
                 let unindexed = std::mem::replace(script, script.indexed());
                 script.unindexed = Some(Box::new(unindexed));

@@ -33,6 +33,10 @@ struct Inner {
     messages_sent: u64,
     /// The number of messages read from clients.
     messages_received: u64,
+    /// The bytes that servers have sent since the last request.
+    reply_len: usize,
+    /// The highest value of `reply_len`.
+    max_reply_len: usize,
     /// The number of oldest streams that no longer forward anything.
     dropped: usize,
     /// The message count at which all existing streams stop forwarding.
@@ -182,6 +186,11 @@ impl Proxy {
         self.state.inner.lock().expect("the state").messages_received
     }
 
+    /// Returns the most bytes that the server has sent between two requests.
+    pub fn max_reply_len(&self) -> usize {
+        self.state.inner.lock().expect("the state").max_reply_len
+    }
+
     /// Closes all connections, but accepts new ones.
     pub fn cut(&self) {
         for stream in self.state.inner.lock().expect("the state").streams.drain(..) {
@@ -250,6 +259,11 @@ impl State {
             {
                 let mut inner = state.inner.lock().expect("the state");
                 inner.messages_received += u64::from(matches!(direction, Direction::ToServer));
+                inner.reply_len = match direction {
+                    Direction::ToServer => 0,
+                    Direction::ToClient => inner.reply_len + len,
+                };
+                inner.max_reply_len = inner.max_reply_len.max(inner.reply_len);
                 match direction {
                     Direction::ToServer
                         if inner.drop_at.is_some_and(|at| inner.messages_sent >= at) =>

@@ -7,5 +7,5 @@ UPDATE {schema}.onceflight_records SET {own}
     -- forgotten.
     status = CASE WHEN status < 0 THEN ~greatest(~status, $5::integer) ELSE greatest(status, $5::integer) END,
     checkpoint = CASE WHEN greatest(status, ~status) > $5::integer THEN checkpoint ELSE $4::bytea END{/own}{public}checkpoint = $4::bytea{/public}
-WHERE id = $1::bytea AND token = $2::bytea AND epoch = $3::bigint AND state = 1
+WHERE id = $1::bytea{and_scope} AND token = $2::bytea AND epoch = $3::bigint AND state = 1
 RETURNING id

@@ -13,6 +13,6 @@ SET state = 2, status = $4::integer, body = $5::bytea, checkpoint = NULL,
     expires_at = coalesce(clock_timestamp()
         + CASE WHEN status < 0 THEN -1000000 ELSE $6::bigint END * interval '1 us', 'infinity'),
     watched = {notify} IS NOT NULL
-WHERE id = $1::bytea AND token = $2::bytea AND epoch = $3::bigint AND state = 1{own}
+WHERE id = $1::bytea{and_scope} AND token = $2::bytea AND epoch = $3::bigint AND state = 1{own}
     -- $7 forgotten: boolean. It tells the store whether the key was forgotten.
     AND (coalesce(status, 0) < 0) = $7::boolean{/own}

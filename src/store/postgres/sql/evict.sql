@@ -3,7 +3,7 @@
 --
 -- $1 id: bytea
 DELETE FROM {schema}.onceflight_records
-WHERE id = $1::bytea{own}
+WHERE id = $1::bytea{and_scope}{own}
     -- $2 expected epoch: bigint. It stops a delayed statement from deleting a newer record.
     AND epoch = $2::bigint{/own}
 RETURNING {notify} AS told

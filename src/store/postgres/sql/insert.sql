@@ -5,7 +5,7 @@
 -- $7 lease or NULL (none)  $8 keep or NULL (no expiry): bigint, microseconds
 -- $9 initial checkpoint or NULL: bytea
 WITH found AS (
-    SELECT {found} FROM {schema}.onceflight_records WHERE id = $1::bytea
+    SELECT {found} FROM {schema}.onceflight_records WHERE {by_id}
 ), inserted AS (
     INSERT INTO {schema}.onceflight_records
     SELECT $1::bytea, $2::bytea, $3::bytea, $6::bytea, 1, $4::bytea, nextval({epochs}), 1, false,

@@ -2,4 +2,4 @@
 -- nothing.
 --
 -- $1 id: bytea
-SELECT token, epoch, state, attempt FROM {schema}.onceflight_records WHERE id = $1::bytea
+SELECT token, epoch, state, attempt FROM {schema}.onceflight_records WHERE {by_id}

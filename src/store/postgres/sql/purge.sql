@@ -3,10 +3,12 @@
 --
 -- $1 limit: bigint
 DELETE FROM {schema}.onceflight_records
-WHERE id = ANY (ARRAY(
+WHERE ctid = ANY (ARRAY(
     -- An index scan needs a stable time, so this uses statement_timestamp().
-    SELECT id FROM {schema}.onceflight_records
+    SELECT ctid FROM {schema}.onceflight_records
     WHERE expires_at <= statement_timestamp() - interval '{grace}'
     ORDER BY expires_at LIMIT $1::bigint
     FOR UPDATE SKIP LOCKED))
+    -- A ctid is not unique in a partitioned table. No index matches this form of the condition.
+    AND expires_at + interval '{grace}' <= statement_timestamp()
 RETURNING id

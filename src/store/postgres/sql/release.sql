@@ -9,12 +9,12 @@
 WITH kept AS (
     UPDATE {schema}.onceflight_records
     SET state = 3, expires_at = coalesce(clock_timestamp() + $5::bigint * interval '1 us', 'infinity')
-    WHERE id = $1::bytea AND token = $2::bytea AND epoch = $3::bigint AND state = 1
+    WHERE id = $1::bytea{and_scope} AND token = $2::bytea AND epoch = $3::bigint AND state = 1
         AND ($4::boolean OR watched OR checkpoint IS NOT NULL)
     RETURNING {notify} AS told
 ), dropped AS (
     DELETE FROM {schema}.onceflight_records
-    WHERE id = $1::bytea AND token = $2::bytea AND epoch = $3::bigint AND state = 1
+    WHERE id = $1::bytea{and_scope} AND token = $2::bytea AND epoch = $3::bigint AND state = 1
         AND NOT ($4::boolean OR watched OR checkpoint IS NOT NULL)
     RETURNING {notify} AS told
 )

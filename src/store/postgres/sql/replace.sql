@@ -14,7 +14,7 @@ UPDATE {schema}.onceflight_records SET
     status = NULL, body = NULL, watched = false,
     checkpoint = coalesce($9::bytea, CASE WHEN $14::boolean THEN checkpoint END),
     created_at = CASE WHEN $14::boolean THEN created_at ELSE clock_timestamp() END
-WHERE id = (SELECT $1::bytea WHERE {lock})
+WHERE id = (SELECT $1::bytea WHERE {lock}){and_scope}
     AND epoch = $10::bigint AND state = $11::bigint
     AND (state = 1 AND lease_until > clock_timestamp()) = $12::boolean AND (expires_at <= clock_timestamp()) = $13::boolean{own}
     -- $15 deadline: timestamptz.
