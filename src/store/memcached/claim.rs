@@ -1,7 +1,8 @@
 //! Decides the outcome of a claim from the current item.
 
 use super::item::{Item, span};
-use super::{Decision, Observed, wall};
+use super::update::{Decision, Observed};
+use super::wall;
 use crate::store::common::rules::{ClaimDecision, RecordSummary, decide_claim};
 use crate::store::{Claim, Claimed, Grant, Held, RecordKey, RecordState};
 

@@ -3,7 +3,8 @@
 
 use std::time::Instant;
 
-use super::{MemcachedStore, item_name};
+use super::MemcachedStore;
+use super::update::item_name;
 use crate::error::Error;
 use crate::platform::clock;
 use crate::store::pool::ConnectionFailure;
