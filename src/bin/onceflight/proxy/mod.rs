@@ -14,7 +14,7 @@
 //!
 //! | Extension | On the | Set by | Read by | Content |
 //! |-|-|-|-|-|
-//! | `Requester` | request | `handler.rs` | `backend/`, `options.rs` | the client |
+//! | `Requester` | request | `handler.rs` | `backend/`, `identity_args.rs` | the client |
 //! | `Scheme` | request | `handler.rs` | the layers | HTTP or HTTPS |
 //! | `Caller` | request | `cookies/` | `IdempotencyLayer` | the session and the owner |
 //! | `Execution` | request | `IdempotencyLayer` | `backend/rewrite.rs` | the fence and attempt of a keyed request |
@@ -50,6 +50,7 @@ mod demo;
 mod error_page;
 mod handler;
 mod headers;
+mod identity_args;
 mod key_store;
 mod metrics;
 mod observe;
