@@ -95,6 +95,9 @@ fn insert_unlocked(
     mut claims: Vec<(&RecordKey, Claim<'_>)>,
     deadline: Instant,
 ) -> Result<HashMap<RecordId, Row>, Error> {
+    // MySQL rejects an INSERT that has the same key twice, so only a key's first claim is sent.
+    let mut seen = HashSet::new();
+    claims.retain(|(key, _)| seen.insert(key.id()));
     for _ in 0..MAX_INSERT_ATTEMPTS {
         let keys: Vec<_> = claims.iter().map(|(key, _)| *key).collect();
         let changes = for_keys(ABORT_IF_LOCKED, &keys) + &insert_statement(&claims);
