@@ -36,7 +36,7 @@ pub(in crate::store) const MAX_BATCHED_RECORD_LEN: usize = 1 << 20;
 
 /// What [`Store::read`] would return for a key, or `None` if the batch has omitted that key.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
-pub(in crate::store) type ReadResult = Option<Option<Record>>;
+pub(in crate::store) type ReadResult = Option<Option<crate::store::Record>>;
 
 /// The keys of one call to a store.
 pub(crate) struct SubBatch {
