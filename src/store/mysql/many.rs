@@ -36,7 +36,7 @@ const READ: &str = "SELECT IF({is_small}, state, NULL), epoch, attempt, taken_ov
 
 /// Omits the rows that the batch has skipped, because a lead that still owns its record would count
 /// as renewed.
-const OWNERS: &str = "SELECT token, epoch, state, attempt, id FROM onceflight_records WHERE id IN {ids} AND locate(id, @onceflight_free)";
+const OWNERS: &str = "SELECT token, epoch, state, attempt, id FROM onceflight_records WHERE id IN {ids} AND {is_free}";
 
 /// The columns of `Read`. A large record has no state, as in [`READ`].
 const RECORDS: &str = "SELECT id, scope, `key`, IF({is_small}, state, NULL), fingerprint, epoch, attempt, nullif(lease_until, {never}) - {now},
@@ -47,14 +47,10 @@ const RECORDS: &str = "SELECT id, scope, `key`, IF({is_small}, state, NULL), fin
 const LOCK_FREE_ROWS: &str = "SET @onceflight_free = (SELECT group_concat(id SEPARATOR '')
     FROM onceflight_records FORCE INDEX (PRIMARY) WHERE id IN {ids} FOR UPDATE SKIP LOCKED);";
 
-/// Replaces `WHERE id = ?`. If the row has been skipped, the ID is empty and matches nothing.
-const WHERE_ID_IS_FREE: &str =
-    "WHERE id = substr(@onceflight_free, locate(?, @onceflight_free), 16)";
-
 /// Aborts the batch if a row has been skipped, by evaluating a subquery that returns two rows. An
 /// `INSERT` cannot leave out some of its values, so the client repeats it without these keys.
 const ABORT_IF_LOCKED: &str = "SELECT group_concat(id SEPARATOR '') INTO @onceflight_locked
-    FROM onceflight_records FORCE INDEX (PRIMARY) WHERE id IN {ids} AND NOT locate(id, coalesce(@onceflight_free, ''));
+    FROM onceflight_records FORCE INDEX (PRIMARY) WHERE id IN {ids} AND {is_free} IS NOT TRUE;
     SELECT (SELECT 1 UNION ALL SELECT 2 FROM DUAL WHERE @onceflight_locked IS NOT NULL);";
 
 /// How often a batch of claims tries its `INSERT`, while other transactions keep locking its keys.
@@ -243,15 +239,13 @@ pub(super) fn evict(
     let epochs =
         || store.pool.with(deadline, |connection| connection.query(&look, deadline)).map(by_id);
     let mut found = epochs()?;
-    let text = if_free(store, MysqlStatement::Evict);
     let mut changes = String::new();
     for key in keys {
         let id = key.id();
         let Some(row) = found.get(&id) else { continue };
         let epoch = SqlParam::Int(Cells { row, id }.number(0)?);
         let params = [("id", (&id.0).into()), ("epoch", epoch)];
-        let values = store.texts.in_order(MysqlStatement::Evict, &params);
-        append_with_literals(&mut changes, &text, &values);
+        changes.push_str(&change_if_free(store, MysqlStatement::Evict, &params, id, keys.len()));
         changes.push(';');
     }
     if changes.pop().is_some() {
@@ -273,13 +267,11 @@ fn settle<'a>(
     goal: RecordState,
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
-    let text = if_free(store, statement);
     let mut changes = String::new();
     for (at, (key, held)) in leads.iter().enumerate() {
         let id = key.id();
         let params: &SqlParams<'_> = &[&sql::lead(&id, held)[..], &params(at)].concat();
-        let values = store.texts.in_order(statement, params);
-        append_with_literals(&mut changes, &text, &values);
+        changes.push_str(&change_if_free(store, statement, params, id, leads.len()));
         changes.push(';');
     }
     changes.pop();
@@ -296,9 +288,27 @@ fn settle<'a>(
     Ok(leads.iter().map(is_done).collect())
 }
 
-/// Returns the text of a statement that changes its row only if the batch has locked it.
-fn if_free(store: &MysqlStore, statement: MysqlStatement) -> String {
-    store.texts.own(statement).replace("WHERE id = ?", WHERE_ID_IS_FREE)
+/// Returns a statement that changes the row `id` only if this batch of `count` keys has locked it.
+fn change_if_free(
+    store: &MysqlStore,
+    statement: MysqlStatement,
+    params: &SqlParams<'_>,
+    id: RecordId,
+    count: usize,
+) -> String {
+    // The server may lock a row before it evaluates a separate condition.
+    let filter = format!("WHERE id = IF({}, ?, NULL)", is_free(&format!("x'{id}'"), count));
+    let template = store.texts.own(statement).replace("WHERE id = ?", &filter);
+    let mut text = String::new();
+    append_with_literals(&mut text, &template, &store.texts.in_order(statement, params));
+    text
+}
+
+/// Returns the condition that [`LOCK_FREE_ROWS`] has locked the row `id` of `count` keys. It
+/// usually has locked them all, which saves a search for each key.
+fn is_free(id: &str, count: usize) -> String {
+    let len = count * size_of::<RecordId>();
+    format!("(length(@onceflight_free) = {len} OR locate({id}, @onceflight_free) > 0)")
 }
 
 /// Locks the free rows of `keys`, commits `changes`, and runs `select`. If there are no keys or the
@@ -352,6 +362,7 @@ fn append_with_literals(text: &mut String, statement: &str, values: &[SqlParam<'
 fn for_keys(template: &str, keys: &[&RecordKey]) -> String {
     let ids: Vec<_> = keys.iter().map(|key| format!("x'{}'", key.id())).collect();
     let text = fill(template).replace("{is_small}", &is_small_record());
+    let text = text.replace("{is_free}", &is_free("id", keys.len()));
     text.replace("{ids}", &format!("({})", ids.join(",")))
 }
 
