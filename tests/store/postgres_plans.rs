@@ -34,7 +34,8 @@ fn plans_for_an_empty_table_read_few_pages_of_a_large_one() {
     drop(store);
     let read = pages_read(&mut observer, &schema, 0) - before;
     let table_pages: i64 = observer.query_one(TABLE_PAGES, &[]).unwrap().get(0);
-    assert!(read < table_pages, "{read} pages were read, and the table has {table_pages}");
+    // One scan of the scope index would exceed this bound.
+    assert!(read < table_pages * 3 / 4, "{read} pages were read, and the table has {table_pages}");
 }
 
 /// Returns SQL that inserts expired records. Their long scope gives the table and its scope index
@@ -57,7 +58,7 @@ fn pages_read(observer: &mut Sql, schema: &Schema, sessions: i64) -> i64 {
     observer.query_one(PAGES_READ, &[]).unwrap().get(0)
 }
 
-fn make_every_call(store: &Client, scope: &str) {
+pub fn make_every_call(store: &Client, scope: &str) {
     let keys = ["one", "other"].map(|name| RecordKey::new(scope, name).unwrap());
     store.purge(1);
     make_single_calls(store, &keys[0]);

@@ -15,6 +15,7 @@ use postgres::{Client as Sql, Config, NoTls};
 use test_support::proxy::listen;
 
 use crate::harness::*;
+use crate::postgres_plans::make_every_call;
 use crate::postgres_server::Schema;
 
 /// The number of server sessions that all clients share.
@@ -124,6 +125,13 @@ fn works_with_transaction_pooling() {
         left_in(client)
     });
     assert_eq!(sessions, [(); SESSIONS].map(|()| Vec::<String>::new()));
+}
+
+/// A table would hide the failure of a batch, because it falls back to single calls.
+#[test]
+fn single_calls_and_batches_work_behind_pooler() {
+    let pooler = Pooler::start("transaction");
+    make_every_call(&Client(onceflight::store::open(&pooler.url).expect("a store")), "pooled");
 }
 
 /// A paused pooler may resume with another server while its clients stay connected.
