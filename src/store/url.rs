@@ -26,9 +26,11 @@ macro_rules! opener {
     }};
 }
 
-/// The URL prefixes, Cargo feature and `Open` function of each store.
+/// The URL prefixes, Cargo feature and `Open` function of a store.
+type StoreEntry = (&'static [&'static str], &'static str, Option<Open>);
+
 #[rustfmt::skip] // Keep each store on one line.
-const STORES: &[(&[&str], &str, Option<Open>)] = &[
+const STORES: &[StoreEntry] = &[
     (&["sqlite:"], "sqlite", opener!("sqlite", super::SqliteStore::open_within)),
     (&["postgres:", "postgresql:", "postgresql+"], "postgres", opener!("postgres", super::PostgresStore::open_within)),
     (&["mysql:", "mariadb:", "mysql2:", "mysql+", "mariadb+"], "mysql", opener!("mysql", super::MysqlStore::open_within)),
@@ -99,12 +101,20 @@ pub(crate) fn open_within(
     }
 }
 
+/// Returns whether concurrent calls share round trips in the store that `url` names.
+pub(super) fn shares_round_trips(url: &str) -> bool {
+    matches!(find_store(url), Some((_, "postgres" | "mysql" | "redis", _)))
+}
+
+fn find_store(url: &str) -> Option<&'static StoreEntry> {
+    STORES.iter().find(|(schemes, ..)| schemes.iter().any(|scheme| url.starts_with(scheme)))
+}
+
 fn try_open(url: &str, timeout: Option<Duration>) -> Result<Arc<dyn Store>, Error> {
     if url == "memory:" {
         return Ok(Arc::new(MemoryStore::new()));
     }
-    let is_for = |schemes: &[&str]| schemes.iter().any(|scheme| url.starts_with(scheme));
-    let Some((schemes, feature, open)) = STORES.iter().find(|(schemes, ..)| is_for(schemes)) else {
+    let Some((schemes, feature, open)) = find_store(url) else {
         return Err(Error::new(
             ErrorKind::Invalid,
             "there is no store for this URL; write sqlite:PATH, postgres://…, mysql://…, redis://…, redis-cluster://…, redis+sentinel://… or memcached://…",

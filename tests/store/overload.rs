@@ -66,7 +66,7 @@ fn is_busy(error: &Error) -> bool {
 }
 
 /// Runs `check` while threads keep reading the page. Its argument counts their reads, and the final
-/// count is returned.
+/// count is returned. Each read is a batch of its own, so it shares no request with others.
 fn with_readers(store: &dyn Store, check: impl FnOnce(&dyn Fn() -> u64)) -> u64 {
     let reads = AtomicUsize::new(0);
     let count = || reads.load(Ordering::Relaxed) as u64;
@@ -75,7 +75,7 @@ fn with_readers(store: &dyn Store, check: impl FnOnce(&dyn Fn() -> u64)) -> u64 
         for _ in 0..READERS {
             scope.spawn(|| {
                 while !is_over.load(Ordering::Relaxed) {
-                    store.read(&page(), soon()).unwrap();
+                    store.read_many(&[&page()], soon()).unwrap();
                     reads.fetch_add(1, Ordering::Relaxed);
                 }
             });

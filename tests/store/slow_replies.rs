@@ -10,13 +10,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use onceflight::idempotency::{Begin, Builder, Lead};
-use onceflight::store::{self, Response};
+use onceflight::store::{self, Response, Store};
 use onceflight::{ErrorKind, IdempotencyTable, Role};
 use test_support::proxy::Proxy;
 use test_support::servers::Servers;
 
 use crate::flaky::{Flaky, Operation};
-use crate::harness::{LONG, MAX_WAIT, SHORT, eventually};
+use crate::harness::{LONG, MAX_WAIT, SHORT, eventually, soon};
 
 /// The number of callers that queue for one connection, each for a tenth of a second.
 const CALLERS: usize = 30;
@@ -89,15 +89,12 @@ impl Setup {
         })
     }
 
-    /// Runs `check` while a call waits three seconds for the table's connection. Its argument counts
+    /// Runs `check` while a call waits three seconds for the store's connection. Its argument counts
     /// the calls that have ended.
-    fn with_long_queue<T>(
-        &self,
-        table: &IdempotencyTable,
-        check: impl FnOnce(&AtomicUsize) -> T,
-    ) -> T {
+    fn with_long_queue<T>(&self, store: &dyn Store, check: impl FnOnce(&AtomicUsize) -> T) -> T {
         let page = Response::new(200, &vec![0; Proxy::SLOW / 10]);
         self.other.request("page").ttl(LONG).run(|| page).unwrap();
+        let key = self.other.look_up("page").unwrap().unwrap().key;
         self.proxy.slow_down();
         let calls = AtomicUsize::new(0);
         let is_over = AtomicBool::new(false);
@@ -107,7 +104,8 @@ impl Setup {
                 scope.spawn(|| {
                     started.wait();
                     while !is_over.load(Ordering::Relaxed) {
-                        table.look_up("page").unwrap();
+                        // A batch shares no request with other calls.
+                        store.read_many(&[&key], soon()).unwrap();
                         calls.fetch_add(1, Ordering::Relaxed);
                     }
                 });
@@ -123,7 +121,7 @@ impl Setup {
     /// before that lease has nearly ended. Expired leads are renewed separately, even in a batch.
     fn is_renewed_beside_a_long_queue(&self, table: &IdempotencyTable) -> bool {
         let lease_left = || self.other.look_up("k").unwrap().and_then(|record| record.lease_left);
-        self.with_long_queue(table, |calls| {
+        self.with_long_queue(&**table.store(), |calls| {
             let mut previous = lease_left();
             while calls.load(Ordering::Relaxed) < 5 * CALLERS {
                 thread::sleep(SHORT);
@@ -245,7 +243,7 @@ fn due_completion_overtakes_other_calls() {
     let table = setup.open(options().lease(Duration::from_secs(1)).heartbeat(false));
     // On a loaded machine, many calls can end before a completion has joined the queue.
     let leads = ["a", "b", "c"].map(|key| lead(&table, key));
-    let has_overtaken = setup.with_long_queue(&table, |calls| {
+    let has_overtaken = setup.with_long_queue(&**table.store(), |calls| {
         leads.into_iter().any(|lead| {
             let before = calls.load(Ordering::Relaxed);
             lead.complete(receipt()).unwrap();
@@ -260,9 +258,10 @@ fn wait_for_a_connection_is_no_part_of_the_lease() {
     // A heartbeat is due after a quarter of the lease, and that is also its timeout.
     const QUARTER: Duration = Duration::from_secs(4);
     let setup = Setup::new();
-    let store = Flaky::wrap(store::open(&setup.proxied_url).unwrap());
+    let redis = store::open(&setup.proxied_url).unwrap();
+    let store = Flaky::wrap(redis.clone());
     let table = options().lease(4 * QUARTER).over(store.clone()).unwrap();
-    let (began, _lead) = setup.with_long_queue(&table, |_| (Instant::now(), lead(&table, "k")));
+    let (began, _lead) = setup.with_long_queue(&*redis, |_| (Instant::now(), lead(&table, "k")));
     store.wait_ended(Operation::Renew, 1);
     assert!(store.deadlines(Operation::Renew)[0] > began + 2 * QUARTER + Duration::from_secs(1));
 }

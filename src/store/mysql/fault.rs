@@ -67,7 +67,7 @@ pub(super) fn table_locked(server: &str, timeout: &Error) -> Error {
 fn advice(code: u16) -> &'static str {
     match code {
         1040 | 1203 | 1226 => {
-            "; raise max_connections there, or lower each store's limit with ?max_connections=4 in its URL"
+            "; raise max_connections there, or lower each store's limit with ?max_connections=2 in its URL"
         }
         1044 | 1142 | 1227 | 1370 | 1410 => PRIVILEGES,
         1045 | 1698 => "; check user and password in the URL",

@@ -77,7 +77,9 @@ pub(super) fn claim(
     let outcome = |(key, claim): &(&RecordKey, Claim<'_>)| {
         let id = key.id();
         let row = rows.get(&key.id())?;
-        has_key(row, key).then(|| ops::outcome(row, id, claim))?
+        let claimed = has_key(row, key).then(|| ops::outcome(row, id, claim))??;
+        store.poll_if_waiting(key, claim, &claimed);
+        Some(claimed)
     };
     let mut results: Vec<_> = claims.iter().map(outcome).collect();
     store.highest.observe_batch(highest_seen, &mut results);

@@ -111,7 +111,7 @@ fn advice(code: &SqlState) -> &'static str {
             "; this role needs USAGE on the schema, SELECT on onceflight_schema, SELECT, INSERT, UPDATE and DELETE on onceflight_records, and USAGE and UPDATE on the sequence onceflight_epochs; the first role to open the store needs CREATE on the schema"
         }
         SqlState::TOO_MANY_CONNECTIONS => {
-            "; raise max_connections there, or lower each store's limit with ?max_connections=4 in its URL"
+            "; raise max_connections there, or lower each store's limit with ?max_connections=2 in its URL"
         }
         SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
             "; check pg_hba.conf there: it may require TLS (sslmode=require in the URL), or a client certificate (sslcert and sslkey)"

@@ -55,7 +55,7 @@ fn silent_server_extends_no_deadline() {
 #[test]
 fn slot_without_a_connection_goes_to_a_call_with_time_to_connect() {
     let mut waiters = Waiters::default();
-    let join = |seconds| waiters.join(Instant::now() + Duration::from_secs(seconds), false);
+    let join = |seconds| waiters.join(Instant::now() + Duration::from_secs(seconds), false, None);
     let queue = [0, 0, 3600, 7200, 10_800].map(join);
     for (must_connect, index) in [(false, 0), (true, 4), (false, 1), (true, 2)] {
         assert!(Arc::ptr_eq(&waiters.pop_next(must_connect).unwrap(), &queue[index]));
@@ -65,8 +65,8 @@ fn slot_without_a_connection_goes_to_a_call_with_time_to_connect() {
 /// Returns whether a call with this priority and deadline overtakes an ordinary call.
 fn overtakes(priority: Priority, deadline: Instant) -> bool {
     let mut waiters = Waiters::default();
-    waiters.join(test_deadline() + SHORT, false);
-    let second = call_context::with_priority(priority, || waiters.join(deadline, false));
+    waiters.join(test_deadline() + SHORT, false, None);
+    let second = call_context::with_priority(priority, || waiters.join(deadline, false, None));
     Arc::ptr_eq(&waiters.pop_next(false).unwrap(), &second)
 }
 
@@ -93,10 +93,11 @@ fn settlement_overtakes_after(earlier_deadline: Instant) -> bool {
     let deadline = test_deadline();
     drop(numbered(1).get(deadline).unwrap());
     let mut waiters = Waiters::default();
-    waiters.join(earlier_deadline, false);
+    waiters.join(earlier_deadline, false, None);
     waiters.pop_next(false);
-    waiters.join(deadline + SHORT, false);
-    let second = call_context::with_priority(LATE_SETTLEMENT, || waiters.join(deadline, false));
+    waiters.join(deadline + SHORT, false, None);
+    let second =
+        call_context::with_priority(LATE_SETTLEMENT, || waiters.join(deadline, false, None));
     Arc::ptr_eq(&waiters.pop_next(false).unwrap(), &second)
 }
 
@@ -204,7 +205,9 @@ fn advancing_queue_for_a_full_server_restarts_no_timeout() {
             thread::sleep(SHORT / 10);
             // The connection passes to a settlement, for which this thread then stands in.
             let mut state = pool.state.lock();
-            call_context::with_priority(Priority::URGENT, || state.waiters.join(give_up_at, true));
+            call_context::with_priority(Priority::URGENT, || {
+                state.waiters.join(give_up_at, true, None)
+            });
             let connection = held.connection.take().unwrap();
             state.release(Some(Idle { connection, until: NEVER, slice_ends: NEVER }));
             state.responded_at = from_now(GRACE_PERIOD * 100);

@@ -1,0 +1,237 @@
+//! Lets the calls that wait for a connection share a round trip, as in a group commit.
+//!
+//! A call that finds a free slot makes its own request. Otherwise it waits in the queue like any
+//! other call, and leaves a copy of its request there. The call that gets the next slot becomes the
+//! *sender* of a batch, whose other *members* are the waiting calls with the same type of request.
+//! Batches thus grow with the load, and no call waits for one to fill. A call keeps its place, its
+//! priority and its deadline in the queue, so a batch can only serve it earlier.
+//!
+//! - A batch is only a fast path. A member that gets no answer, or whose batch fails, makes its own
+//!   call. The error of one request therefore reaches no other caller.
+//! - A batch ends at the earliest deadline of its members, including their grace periods. No
+//!   request is thus in flight after its caller has given up.
+//! - The members have the sender's [rank](super::waiters). A heartbeat thus waits for no other
+//!   requests, and no new claims get through while saves are overdue.
+//! - Calls with short timeouts have their own batches, because they would end those of others early.
+//! - A sender whose slot has no connection goes alone. Its members would have to wait for a login,
+//!   and could leave it too little time for that.
+
+use std::any::Any;
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::slots::Slots;
+use super::waiter::{Batch, Turn, Waiter};
+use super::waiters::Call;
+use super::{Pool, Poolable, extend, extended};
+use crate::error::Error;
+use crate::platform::clock::{self, Timestamp};
+use crate::platform::sync::Mutex;
+use crate::store::RecordId;
+use crate::store::api::call_context::{self, GRACE_PERIOD, Precondition};
+
+/// Maximum number of calls in a batch. A server runs a batch on one core, so a longer queue is
+/// served sooner by several connections.
+pub(crate) const MAX_MEMBERS: usize = 256;
+
+/// Maximum number of bytes in the requests of a batch.
+const MAX_BATCH_LEN: usize = 1 << 20;
+
+/// A larger request goes alone, because its transfer would delay the other members.
+const MAX_REQUEST_LEN: usize = 64 << 10;
+
+/// A request that can share a round trip with others of its type. It must be idempotent.
+pub(crate) trait Batchable: Send + Sync + 'static {
+    type Answer: Send + 'static;
+
+    /// Returns the record that the request may lock. A batch has at most one request for each such
+    /// record, and is sorted by them, so that two batches cannot deadlock.
+    fn locked_record(&self) -> Option<RecordId> {
+        None
+    }
+
+    /// Returns whether one batch can contain both requests.
+    fn is_compatible(&self, _other: &Self) -> bool {
+        true
+    }
+}
+
+/// The answers to a batch, in the order of its requests. Any of them may be missing.
+pub(crate) type Answers<R> = Vec<Option<<R as Batchable>::Answer>>;
+
+struct Member<R: Batchable> {
+    request: R,
+    len: usize,
+    /// The call's deadline, with the extensions that it had when it began to wait.
+    deadline: Instant,
+    grace_period: Duration,
+    /// A call whose precondition fails joins no batch, and is stopped when it gets a slot.
+    precondition: Option<Arc<dyn Precondition>>,
+    /// This stays `None` if the sender panics.
+    reply: Mutex<Option<Reply<R::Answer>>>,
+}
+
+/// What a batch has done for one member.
+struct Reply<A> {
+    answer: Result<Option<A>, Error>,
+    sent_at: Timestamp,
+    /// The member's deadline, with the grace period that the batch has given it.
+    deadline: Instant,
+    has_timed_out: bool,
+}
+
+impl<C: Poolable> Pool<C> {
+    /// Returns the result of `alone`, or the same result from a batch.
+    ///
+    /// `request` copies the call's arguments, which have `len` bytes, if the call has to wait. If
+    /// the call becomes a sender, `send_batch` is called with the requests and the batch's deadline.
+    /// The first request of `send_batch` or `alone` uses the slot that the call has waited for.
+    ///
+    /// # Errors
+    /// The errors of [`get`](Self::get) and `alone`, and that of a batch which has used up the
+    /// call's time.
+    pub(crate) fn share<R: Batchable>(
+        &self,
+        deadline: Instant,
+        len: usize,
+        request: impl FnOnce() -> R,
+        send_batch: impl FnOnce(&[&R], Instant) -> Result<Answers<R>, Error>,
+        alone: impl FnOnce() -> Result<R::Answer, Error>,
+    ) -> Result<R::Answer, Error> {
+        self.check_fork()?;
+        if len > MAX_REQUEST_LEN {
+            return alone();
+        }
+        if self.state.lock().try_take_slot() {
+            let _slot = self.reserve();
+            return alone();
+        }
+
+        let start = clock::now();
+        let member = Arc::new(Member::new(request(), len, deadline));
+        let queued = Some(Arc::clone(&member) as Arc<dyn Any + Send + Sync>);
+        let (mut state, turn) = Slots::wait_for_turn(self.state.lock(), deadline, false, queued)?;
+        if turn == Turn::Batch {
+            drop(state);
+        } else if state.idle.is_empty() {
+            drop(state);
+            let _slot = self.reserve();
+            return alone();
+        } else {
+            let (waiters, mut members) = member.choose_members(state.waiters.peers(deadline));
+            let batch = Batch::close(&self.state, state.waiters.as_mut(), waiters);
+            state.wake_first();
+            drop(state);
+            let slot = self.reserve();
+            if members.is_empty() {
+                drop(batch);
+                return alone();
+            }
+            members.push(Arc::clone(&member));
+            send(members, send_batch);
+            drop(slot);
+            drop(batch);
+        }
+        member.take_answer(start, deadline)?.map_or_else(alone, Ok)
+    }
+}
+
+/// Sends the requests of a batch, and stores each member's reply.
+fn send<R: Batchable>(
+    mut members: Vec<Arc<Member<R>>>,
+    send_batch: impl FnOnce(&[&R], Instant) -> Result<Answers<R>, Error>,
+) {
+    members.sort_by_key(|member| member.request.locked_record());
+    let requests: Vec<_> = members.iter().map(|member| &member.request).collect();
+    let sent_at = clock::now();
+    let started = Instant::now();
+    let deadlines = members.iter().map(|member| member.deadline_after(started));
+    let deadline = deadlines.min().expect("the sender is a member");
+
+    let (result, trace) = call_context::on_behalf_of_others(|| send_batch(&requests, deadline));
+
+    let ended = Instant::now();
+    let has_timed_out = trace.has_timed_out || result.is_err() && ended >= deadline;
+    // A member may need a further request, and the batch may have taken all its time.
+    let responded_at = if result.is_ok() { ended } else { started };
+    let mut answers = result.map(Vec::into_iter);
+    for member in &members {
+        let answer = match &mut answers {
+            Ok(answers) => Ok(answers.next().flatten()),
+            Err(error) => Err(error.clone()),
+        };
+        let deadline = member.deadline_after(responded_at);
+        *member.reply.lock() = Some(Reply { answer, sent_at, deadline, has_timed_out });
+    }
+}
+
+impl<R: Batchable> Member<R> {
+    /// Describes the current call.
+    fn new(request: R, len: usize, deadline: Instant) -> Self {
+        let grace_period = call_context::grace_period(deadline);
+        let deadline = extended(deadline);
+        let precondition = call_context::pending_precondition();
+        Self { request, len, deadline, grace_period, precondition, reply: Mutex::new(None) }
+    }
+
+    /// Returns the deadline of a request that follows a response of the server. See "Overload" in
+    /// `slots.rs`.
+    fn deadline_after(&self, responded_at: Instant) -> Instant {
+        self.deadline.max(responded_at + self.grace_period)
+    }
+
+    fn has_short_timeout(&self) -> bool {
+        self.grace_period < GRACE_PERIOD
+    }
+
+    /// Returns the waiters that share this sender's batch, and their requests.
+    fn choose_members<'a>(
+        &self,
+        peers: impl Iterator<Item = &'a Arc<Waiter<Call>>>,
+    ) -> (Vec<Arc<Waiter<Call>>>, Vec<Arc<Self>>) {
+        let mut records: HashSet<_> = self.request.locked_record().into_iter().collect();
+        let mut len = self.len;
+        let candidates = peers.filter_map(|waiter| {
+            let member = Arc::clone(waiter.call.member.as_ref()?).downcast::<Self>().ok()?;
+            Some((Arc::clone(waiter), member))
+        });
+        let chosen = candidates.filter(|(_, member)| {
+            let is_chosen = member.has_short_timeout() == self.has_short_timeout()
+                && member.request.is_compatible(&self.request)
+                && member.precondition.as_deref().is_none_or(Precondition::holds)
+                && len + member.len <= MAX_BATCH_LEN
+                && member.request.locked_record().is_none_or(|id| records.insert(id));
+            if is_chosen {
+                len += member.len;
+            }
+            is_chosen
+        });
+        chosen.take(MAX_MEMBERS - 1).unzip()
+    }
+
+    /// Returns the answer from a batch that has ended, or `None` if the call has to make its own
+    /// request. The call has waited since `start`.
+    ///
+    /// Another thread may have sent the batch, so this method also updates the call's context.
+    fn take_answer(&self, start: Timestamp, deadline: Instant) -> Result<Option<R::Answer>, Error> {
+        let reply = self.reply.lock().take().unwrap_or(Reply {
+            answer: Ok(None),
+            sent_at: start,
+            deadline: self.deadline,
+            has_timed_out: true,
+        });
+        call_context::record_queue_time(reply.sent_at - start);
+        call_context::record_begun(deadline);
+        if reply.has_timed_out {
+            call_context::record_timeout();
+        }
+        if reply.deadline > extended(deadline) {
+            extend(deadline, reply.deadline);
+        }
+        match reply.answer {
+            Err(_) if Instant::now() < reply.deadline => Ok(None),
+            answer => answer,
+        }
+    }
+}
