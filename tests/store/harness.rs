@@ -13,6 +13,8 @@ use onceflight::store::{
 use test_support::servers::accepting_volatile;
 use test_support::{TempDir, temp_dir};
 
+use crate::batching_store::BatchingStore;
+
 pub use test_support::polling::{MAX_WAIT, eventually, within};
 
 /// A lease or TTL that never expires during a test.
@@ -30,6 +32,8 @@ pub struct Backend {
     pub lists: bool,
     /// The largest response that the store must accept.
     pub largest: usize,
+    /// Whether each handle is a [`BatchingStore`].
+    forces_batches: bool,
 }
 
 enum Location {
@@ -39,8 +43,13 @@ enum Location {
     Server(&'static str),
 }
 
-const DEFAULTS: Backend =
-    Backend { name: "", at: Location::Memory, lists: true, largest: 16 << 20 };
+const DEFAULTS: Backend = Backend {
+    name: "",
+    at: Location::Memory,
+    lists: true,
+    largest: 16 << 20,
+    forces_batches: false,
+};
 
 pub const MEMORY: Backend = Backend { name: "memory", ..DEFAULTS };
 pub const SQLITE: Backend = Backend { name: "sqlite", at: Location::TemporaryFile, ..DEFAULTS };
@@ -62,22 +71,35 @@ pub const MEMCACHED: Backend = Backend {
     at: Location::Server("ONCEFLIGHT_TEST_MEMCACHED"),
     lists: false,
     largest: 512 << 10,
+    ..DEFAULTS
 };
+pub const POSTGRES_IN_BATCHES: Backend = Backend { forces_batches: true, ..POSTGRES };
+pub const MYSQL_IN_BATCHES: Backend = Backend { forces_batches: true, ..MYSQL };
+pub const REDIS_IN_BATCHES: Backend = Backend { forces_batches: true, ..REDIS };
 
 /// Generates tests that run cases on each store: `suite!(case, …; alone: case, …)`. Either list may
 /// be omitted.
 ///
 /// The cases of the first list form one test, `cases`, and reuse connections, because opening them
 /// takes longer than most cases. A case gets its own test if it is slow, re-executes this program,
-/// or is named by a mutation test.
+/// or is named by a mutation test. Those of the first list run once more with each call in a batch.
 ///
 /// The prefix `proxied:` restricts the cases to stores that can be reached through a
-/// [`Proxy`](test_support::proxy::Proxy).
+/// [`Proxy`](test_support::proxy::Proxy), and `batching:` to those whose calls share requests.
 macro_rules! suite {
-    (proxied: $($cases:tt)+) => {
+    (batching: $($cases:tt)+) => {
         suite!(@postgres, POSTGRES, "postgres": $($cases)+);
         suite!(@mysql, MYSQL, "mysql": $($cases)+);
         suite!(@redis, REDIS, "redis": $($cases)+);
+    };
+    (in_batches: alone: $($alone:tt)+) => {};
+    (in_batches: $($case:ident),+ $(,)? $(; $($alone:tt)+)?) => {
+        suite!(@postgres_in_batches, POSTGRES_IN_BATCHES, "postgres": $($case),+);
+        suite!(@mysql_in_batches, MYSQL_IN_BATCHES, "mysql": $($case),+);
+        suite!(@redis_in_batches, REDIS_IN_BATCHES, "redis": $($case),+);
+    };
+    (proxied: $($cases:tt)+) => {
+        suite!(batching: $($cases)+);
         suite!(@memcached, MEMCACHED, "memcached": $($cases)+);
     };
     (@$store:ident, $backend:ident, $feature:literal: alone: $($alone:ident),+ $(,)?) => {
@@ -106,6 +128,7 @@ macro_rules! suite {
         suite!(@sqlite, SQLITE, "sqlite": $($cases)+);
         suite!(@redis_cluster, REDIS_CLUSTER, "redis": $($cases)+);
         suite!(proxied: $($cases)+);
+        suite!(in_batches: $($cases)+);
     };
 }
 pub(crate) use suite;
@@ -202,6 +225,7 @@ impl World {
         let url = &accepting_volatile(&self.url);
         match self.backend.at {
             Location::Memory => Client(Arc::new(self.memory.clone())),
+            _ if self.backend.forces_batches => Client(Arc::new(BatchingStore::open(url))),
             _ => Client(store::open(url).unwrap_or_else(|error| panic!("{url}: {error}"))),
         }
     }

@@ -31,6 +31,8 @@ mod volatile;
 // Some helpers are only used by stores that may be disabled.
 #[cfg(feature = "stores")]
 mod batch_isolation;
+#[cfg_attr(not(feature = "stores"), allow(dead_code))]
+mod batching_store;
 #[cfg(feature = "stores")]
 mod connection_limits;
 #[cfg_attr(not(feature = "stores"), allow(dead_code))]
@@ -50,10 +52,15 @@ mod harness;
 mod leader_connection;
 #[cfg(all(feature = "stores", target_os = "linux", target_env = "gnu"))]
 mod name_servers;
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
+#[cfg_attr(not(feature = "stores"), allow(dead_code))]
+mod orders;
 #[cfg(feature = "stores")]
 mod overload;
 #[cfg(feature = "sqlite")]
 mod processes;
+#[cfg(feature = "stores")]
+mod shared_requests;
 #[cfg(feature = "stores")]
 mod short_leads;
 #[cfg(feature = "stores")]

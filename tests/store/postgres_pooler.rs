@@ -15,6 +15,7 @@ use postgres::{Client as Sql, Config, NoTls};
 use test_support::proxy::listen;
 
 use crate::harness::*;
+use crate::orders::{Orders, options};
 use crate::postgres_plans::make_every_call;
 use crate::postgres_server::Schema;
 
@@ -117,6 +118,8 @@ fn works_with_transaction_pooling() {
         }
     });
     assert_eq!(executed.into_inner(), 12);
+    // With one connection, the calls of many callers are batches.
+    assert_eq!(Orders::new(&pooler.url, options()).assert_survive(|| ()), []);
 
     let mut clients = [(); SESSIONS].map(|()| pooler.connect());
     // Open the transactions concurrently, so that each gets a different session.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use onceflight::store::{self, Claimed, RecordKey, Settled};
 
 use crate::harness::*;
+use crate::orders::{Orders, options};
 use crate::redis_servers::{Server, free_port, reply_contains};
 
 /// A sentinel process that is killed on drop.
@@ -114,7 +115,7 @@ fn replicated_records_survive_failover() {
     let led = store.lead(&held, &claim());
     let mut listener = store.listen();
 
-    primary.kill();
+    Orders::new(&url, options()).assert_survive(|| primary.kill());
     assert!(listener.wait(soon(), &mut |_| ()).is_err(), "notifications may be lost");
     let replayed =
         eventually_slow("the new primary", || store.0.claim(&done, &claim(), soon()).ok());

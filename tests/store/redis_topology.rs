@@ -1,8 +1,8 @@
 //! Redis Cluster: slot migration and failover.
 
 use std::collections::HashSet;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{iter, thread};
 
 use onceflight::idempotency::Begin;
 use onceflight::store::{self, Claim, RecordKey, Release, Settled};
@@ -10,6 +10,7 @@ use onceflight::{ErrorKind, IdempotencyTable};
 use test_support::proxy::listen;
 
 use crate::harness::*;
+use crate::orders::{Orders, options};
 use crate::redis_servers::{Server, cluster, free_port};
 
 fn open(url: &str) -> Client {
@@ -171,6 +172,27 @@ fn keys_of_migrating_partition_are_claimed_and_replayed() {
     migration.migrate_key(&counter);
     assert_eq!(store.complete(&new, second.held, b"new", LONG), Settled::Done);
     assert_eq!(completed(open(&url).claim(&new, &claim())).data(), b"new");
+}
+
+/// Each member of a batch follows its own redirection.
+#[test]
+fn batches_survive_a_migration() {
+    let (members, url) = cluster(3, 0);
+    let partition = key(0).id().0[0];
+    let (.., slot) = names(&members, &key(0));
+    let is_in_partition = |name: &String| RecordKey::new("", name).unwrap().id().0[0] == partition;
+    let new_key = || iter::repeat_with(unique).find(is_in_partition).unwrap();
+    let orders = Orders::new(&url, options());
+    let errors = orders.assert_survive_with_keys(new_key, || {
+        let migration = Migration::begin(&members, slot);
+        orders.wait_for_successes();
+        let remaining = format!("CLUSTER GETKEYSINSLOT {slot} 1");
+        while let Some(name) = migration.from.query::<Vec<String>>(&remaining).pop() {
+            migration.migrate_key(&name);
+        }
+        migration.end(&members);
+    });
+    assert_eq!(errors, []);
 }
 
 #[test]

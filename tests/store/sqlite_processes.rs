@@ -57,7 +57,7 @@ fn read_report(child: &mut Child) -> (String, impl BufRead + use<>) {
 
 /// Forks and asserts that the child succeeds. The child exits without running the parent's
 /// destructors.
-fn fork(child: impl FnOnce() -> bool) {
+pub fn fork(child: impl FnOnce() -> bool) {
     assert!(run_in_fork(child), "the child failed");
 }
 
@@ -84,7 +84,7 @@ fn open_files() -> usize {
     fs::read_dir("/proc/self/fd").map_or(0, Iterator::count)
 }
 
-fn forked<T>(result: Result<T, onceflight::Error>) -> bool {
+pub fn forked<T>(result: Result<T, onceflight::Error>) -> bool {
     result.is_err_and(|error| error.kind() == ErrorKind::Forked)
 }
 
