@@ -232,6 +232,9 @@ impl LeadGuard {
     /// dropped.
     fn apply(&mut self, settlement: Settlement) -> BlockingTask<Result<(), Error>> {
         let lead = self.lead.take().expect("a lead is settled only once");
+        if let Some((status, data, ttl)) = settlement.completion() {
+            lead.queue_response(&crate::Response::new(status, data), ttl);
+        }
         lead.settle(move |lead| settlement.apply(&mut Some(lead)))
     }
 

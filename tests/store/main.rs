@@ -30,6 +30,8 @@ mod volatile;
 
 // Some helpers are only used by stores that may be disabled.
 #[cfg(feature = "stores")]
+mod backlogs;
+#[cfg(feature = "stores")]
 mod batch_isolation;
 #[cfg_attr(not(feature = "stores"), allow(dead_code))]
 mod batching_store;

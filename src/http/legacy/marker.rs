@@ -54,6 +54,11 @@ impl Marker {
         !calls.capabilities().in_memory && (!is_new || self.is_unwritten.load(Relaxed))
     }
 
+    /// Returns the result of [`Self::has_legacy_names`], if that needs no store call.
+    pub fn decision(&self) -> Option<bool> {
+        self.has_legacy_names.get().copied()
+    }
+
     /// Returns `false` if the store has no legacy names. The first call inspects the store.
     pub fn has_legacy_names(&self, request: &Call<'_>) -> bool {
         if self.has_legacy_names.get().is_none() && clock::passed(self.backoff_until.load(Relaxed))

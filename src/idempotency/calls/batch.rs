@@ -62,6 +62,9 @@ impl Calls {
 
 impl Call<'_> {
     pub fn read_all(&self, keys: &[&RecordKey]) -> Vec<Result<Option<Record>, Error>> {
+        if keys.iter().all(|key| self.absent.contains(key)) {
+            return keys.iter().map(|_| Ok(None)).collect();
+        }
         self.for_each(
             keys,
             |key| (key, 0),

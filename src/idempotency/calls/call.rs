@@ -18,6 +18,8 @@ const MAX_BACKOFF: Duration = Duration::from_millis(250);
 pub(crate) struct Call<'a> {
     pub(super) calls: &'a Calls,
     pub(super) purpose: Purpose,
+    /// Records that [`read_all`](Self::read_all) need not read.
+    pub(super) absent: &'a [RecordKey],
     timeout: Duration,
     first_deadline: Instant,
     deadline: Cell<Instant>,
@@ -46,6 +48,7 @@ impl<'a> Call<'a> {
         Self {
             calls,
             purpose,
+            absent: &[],
             timeout,
             first_deadline: deadline,
             deadline: Cell::new(deadline),
@@ -54,6 +57,11 @@ impl<'a> Call<'a> {
             has_stalled: Cell::new(false),
             forgotten: Cell::new(None),
         }
+    }
+
+    /// Tells the call that a batch has just read these records for it, and has found none.
+    pub fn knowing_absent(self, absent: &'a [RecordKey]) -> Self {
+        Self { absent, ..self }
     }
 
     pub fn calls(&self) -> &'a Calls {

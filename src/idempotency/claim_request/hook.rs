@@ -51,6 +51,11 @@ pub(crate) trait Hook: Send + Sync {
         claimed: Claimed,
     ) -> Result<Review, Error>;
 
+    /// Returns the records that the hook reads for a first claim, so that a batch can read those of
+    /// many requests together. Returns `None` if the hook, or its [`LeadHook`], calls the store for
+    /// a new key even though none of them exists.
+    fn lookups(&self, request: &ClaimRequest) -> Option<Lookups>;
+
     /// Returns whether [`after_claim`](Self::after_claim) may call the store.
     fn reviews_claims(&self) -> bool;
 
@@ -67,6 +72,13 @@ pub(crate) trait Hook: Send + Sync {
     fn confirms_mismatch(&self, request: &ClaimRequest, stored: Option<&[u8]>) -> bool;
 
     fn clone_box(&self) -> Box<dyn Hook>;
+}
+
+/// The records that a hook reads with [`Call::read_all`].
+#[derive(Default)]
+pub(crate) struct Lookups {
+    pub before_claim: Vec<RecordKey>,
+    pub after_grant: Vec<RecordKey>,
 }
 
 /// A record to claim, and the fingerprint to claim it with.

@@ -12,7 +12,7 @@ use std::any::TypeId;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::hook::{Hook, RecordWriter, Review, Target};
+use self::hook::{Hook, Lookups, RecordWriter, Review, Target};
 use super::auxiliary::stale::{Backoffs, Renewal};
 use super::calls::Call;
 use super::group::{ClaimPermit, GroupOutcome, Sequence, work_error};
@@ -187,6 +187,17 @@ impl ClaimRequest {
     /// Returns the key of the record, and the fingerprint.
     pub(super) fn name(&self) -> (&RecordKey, Option<&[u8]>) {
         (&self.key, self.fingerprint.as_deref())
+    }
+
+    /// Returns the number of bytes that a claim has in addition to its fixed fields.
+    pub(super) fn claim_len(&self) -> usize {
+        let (key, fingerprint) = self.name();
+        key.scope().len() + key.key().len() + fingerprint.map_or(0, <[u8]>::len)
+    }
+
+    /// Calls [`Hook::lookups`]. A request without a hook reads nothing.
+    pub(super) fn lookups(&self) -> Option<Lookups> {
+        self.hook.as_ref().map_or_else(|| Some(Lookups::default()), |hook| hook.lookups(self))
     }
 
     pub fn target(&self) -> Target {

@@ -19,6 +19,10 @@ pub(crate) trait LeadHook: Send + Sync {
     /// Returns the stored form of a response.
     fn encode_response(&self, response: &Response) -> Response;
 
+    /// Returns whether [`after_settle`](Self::after_settle) waits for the store after a completion.
+    /// Such a lead is not completed in a batch.
+    fn blocks_after_completion(&self) -> bool;
+
     /// Called after a lead outside of a transaction has ended. A hook that has written no note must
     /// call [`Notes::clear_if_recovered`].
     fn after_settle(&self, notes: &Notes, lead: &SettledLead<'_>);

@@ -1,4 +1,4 @@
-//! The state `Claiming`: the one way in which a claim is prepared, sent and accepted.
+//! The states `Claiming` and `Open`: the one way in which a claim is prepared, sent and accepted.
 //!
 //! A single caller takes these steps in a row. A batch [opens](ClaimAttempt::open) the claims of
 //! many attempts, [sends them together](send_together), and lets each attempt
@@ -16,7 +16,7 @@ use crate::idempotency::claim_request::hook::Review;
 use crate::idempotency::group::{ClaimPermit, Sequence};
 use crate::idempotency::leases::Reservation;
 use crate::platform::clock::{self, Timestamp};
-use crate::store::{Claim, Claimed, ConnectionHold};
+use crate::store::{Claim, Claimed, ConnectionHold, RecordKey};
 
 /// A claim that has no result yet.
 pub(super) struct OpenClaim {
@@ -25,6 +25,10 @@ pub(super) struct OpenClaim {
     pub watches: bool,
     /// A lead that the caller has followed without holding the permit.
     pub follows: Option<u64>,
+    /// The result from a batch, if the attempt has yet to accept it.
+    pub reply: Option<Claimed>,
+    /// The records that a batch has read for the hook's review, and has not found.
+    pub absent: Vec<RecordKey>,
     reservation: Reservation,
     sequence: Sequence,
     opened_at: Timestamp,
@@ -51,7 +55,8 @@ impl ClaimAttempt {
         if self.request.hook.is_some() {
             let started = clock::now();
             let call = shared.calls.start(self.claim_purpose(&permit));
-            if let Err(error) = self.resolve_target(&call) {
+            let is_unrecorded = shared.has_unrecorded(&self.request.key);
+            if let Err(error) = self.request.before_claim(&call, is_unrecorded) {
                 return self.on_store_error(permit, started, error);
             }
         }
@@ -73,11 +78,7 @@ impl ClaimAttempt {
             return begun.map(Next::Done);
         }
         match self.open(permit) {
-            Ok(mut claim) => {
-                let call = shared.calls.start(self.claim_purpose(&claim.permit));
-                let claimed = self.send(&call, &mut claim);
-                self.accept(claim, claimed)
-            }
+            Ok(claim) => self.finish_claim(claim),
             // A caller that can't lead can still get a stored response.
             Err(_permit) => match self.peek() {
                 Err(error) if error.kind() == ErrorKind::Timeout => {
@@ -88,17 +89,20 @@ impl ClaimAttempt {
         }
     }
 
-    /// Lets the hook choose the record to claim.
-    fn resolve_target(&mut self, call: &Call<'_>) -> Result<(), Error> {
-        self.request.before_claim(call, self.shared.has_unrecorded(&self.request.key))
+    /// Sends an open claim, unless a batch has answered it, and accepts the result.
+    pub(super) fn finish_claim(&mut self, mut claim: OpenClaim) -> Transition {
+        let claimed = claim.reply.take().map_or_else(
+            || self.send(&self.shared.calls.start(self.claim_purpose(&claim.permit)), &mut claim),
+            Ok,
+        );
+        self.accept(claim, claimed)
     }
 
-    /// Returns whether the claim needs none of the requests that [`claim`](Self::claim) may make
-    /// first.
-    pub(super) fn can_open_at_once(&self) -> bool {
+    /// Returns whether neither a suspension nor an unrecorded response makes
+    /// [`claim`](Self::claim) call the store first.
+    pub(super) fn is_undisturbed(&self) -> bool {
         let Self { shared, request, .. } = self;
-        request.hook.is_none()
-            && shared.pool.grace_after_suspension(request.lease).is_none()
+        shared.pool.grace_after_suspension(request.lease).is_none()
             && !shared.has_unrecorded(&request.key)
     }
 
@@ -116,6 +120,8 @@ impl ClaimAttempt {
             permit,
             watches: !request.timeout.is_zero(),
             follows: None,
+            reply: None,
+            absent: Vec::new(),
             reservation,
             sequence: shared.groups.next_sequence(&self.sequence_key),
             opened_at: clock::now(),
@@ -164,7 +170,8 @@ impl ClaimAttempt {
             (Ok(_), Some(sent_at)) => sent_at,
             _ => claim.opened_at,
         };
-        let review = claimed.and_then(|claimed| self.review(&permit, claim.watches, claimed));
+        let review =
+            claimed.and_then(|claimed| self.review(&permit, claim.watches, &claim.absent, claimed));
         permit.record_claim(&review);
         let (claimed, hook) = match review {
             Ok(Review::Accept(claimed, hook)) => (Ok(claimed), hook),
@@ -183,6 +190,7 @@ impl ClaimAttempt {
         &mut self,
         permit: &ClaimPermit,
         watches: bool,
+        absent: &[RecordKey],
         claimed: Claimed,
     ) -> Result<Review, Error> {
         let limit = self.time_limit_for(permit);
@@ -193,7 +201,7 @@ impl ClaimAttempt {
             Claimed::Lead(_) => Purpose::Grant { limit, is_urgent: self.blocks() },
             _ => Purpose::Claim { limit },
         };
-        let call = self.shared.calls.start(purpose);
+        let call = self.shared.calls.start(purpose).knowing_absent(absent);
         self.request.after_claim(&call, &mut &call, permit, watches, claimed)
     }
 }
@@ -208,7 +216,7 @@ pub(super) fn send_together(
     members: &mut [(&ClaimAttempt, &mut OpenClaim)],
 ) -> Result<Vec<Option<Claimed>>, Error> {
     let limits = members.iter().map(|(attempt, claim)| attempt.time_limit_for(&claim.permit));
-    let (Some(limit), [(first, first_claim), _, ..]) = (limits.min(), &*members) else {
+    let (Some(limit), [(first, first_claim), ..]) = (limits.min(), &*members) else {
         return Ok(Vec::new());
     };
     let calls = &first.shared.calls.clone();

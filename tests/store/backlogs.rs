@@ -1,0 +1,350 @@
+//! Async callers that find all workers busy, and whose calls are therefore sent in batches.
+//!
+//! Each test first occupies the workers with single calls that hang. Whatever finishes meanwhile
+//! has been sent in a batch.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use onceflight::asynchronous::{StoreBegin, StoreLead, StoreRefused};
+use onceflight::idempotency::{Begin, Builder};
+use onceflight::store::{
+    self, Capabilities, Claim, Claimed, Completion, Held, News, Record, RecordId, RecordKey,
+    Release, Response, Settled, Store, Token,
+};
+use onceflight::{Error, ErrorKind, IdempotencyTable};
+use parking_lot::Mutex;
+use pollster::block_on;
+use test_support::polling::{wait_until, within};
+use test_support::servers::Servers;
+
+use crate::flaky::{Fault, Flaky, Gate, Operation};
+use crate::harness::{LONG, MAX_WAIT};
+
+/// The number of single claims, or completions, that a table makes at a time for async callers.
+const WORKERS: usize = 16;
+const CALLERS: usize = 40;
+
+/// A store whose single calls pass through a [`Flaky`], and whose batches do not.
+#[derive(Debug)]
+struct Batching {
+    singles: Arc<Flaky>,
+    store: Arc<dyn Store>,
+    /// Whether the replies to batches of claims and completions are lost.
+    loses_replies: AtomicBool,
+    /// Those replies wait while a test holds this lock.
+    replies: Mutex<()>,
+}
+
+macro_rules! forward {
+    ($($to:ident fn $method:ident($($name:ident: $type:ty),*) -> $output:ty;)*) => {$(
+        fn $method(&self, $($name: $type,)* deadline: Instant) -> Result<$output, Error> {
+            self.$to.$method($($name,)* deadline)
+        }
+    )*};
+}
+
+impl Batching {
+    fn deliver<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        drop(self.replies.lock());
+        if self.loses_replies.load(Relaxed) {
+            Err(Error::store("the reply is lost"))
+        } else {
+            result
+        }
+    }
+}
+
+impl Store for Batching {
+    forward! {
+        singles fn claim(key: &RecordKey, claim: &Claim<'_>) -> Claimed;
+        singles fn renew(key: &RecordKey, held: Held, lease: Option<Duration>) -> Settled;
+        singles fn checkpoint(key: &RecordKey, held: Held, data: &[u8]) -> Settled;
+        singles fn complete(key: &RecordKey, held: Held, with: &Response, ttl: Duration) -> Settled;
+        singles fn release(key: &RecordKey, held: Held, release: Release) -> Settled;
+        singles fn withdraw(key: &RecordKey, token: Token) -> ();
+        singles fn forget(key: &RecordKey) -> bool;
+        singles fn read(key: &RecordKey) -> Option<Record>;
+        singles fn list(scope: &[u8], after: Option<RecordId>, max: usize) -> Vec<Record>;
+        singles fn evict(key: &RecordKey) -> bool;
+        singles fn purge(max: usize) -> usize;
+        singles fn listen() -> Box<dyn News>;
+        store fn renew_many(leads: &[(&RecordKey, Held)], lease: Option<Duration>) -> Vec<bool>;
+        store fn read_many(keys: &[&RecordKey]) -> Vec<Option<Record>>;
+        store fn evict_many(keys: &[&RecordKey]) -> Vec<bool>;
+    }
+
+    fn claim_many(
+        &self,
+        claims: &[(&RecordKey, Claim<'_>)],
+        deadline: Instant,
+    ) -> Result<Vec<Option<Claimed>>, Error> {
+        self.deliver(self.store.claim_many(claims, deadline))
+    }
+
+    fn complete_many(&self, all: &[Completion<'_>], deadline: Instant) -> Result<Vec<bool>, Error> {
+        self.deliver(self.store.complete_many(all, deadline))
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        self.store.capabilities()
+    }
+}
+
+struct Setup {
+    store: Arc<Batching>,
+    /// A table of another process.
+    other: IdempotencyTable,
+    _servers: Servers,
+}
+
+fn options() -> Builder {
+    IdempotencyTable::builder().lease(LONG).store_timeout(MAX_WAIT).ttl(LONG)
+}
+
+impl Setup {
+    fn new(kind: &str) -> Self {
+        let servers = Servers::start(kind, &[]);
+        let store = store::open(&servers.url).unwrap();
+        let other = options().over(Arc::clone(&store)).unwrap();
+        let singles = Flaky::wrap(Arc::clone(&store));
+        let store = Arc::new(Batching {
+            singles,
+            store,
+            loses_replies: AtomicBool::new(false),
+            replies: Mutex::new(()),
+        });
+        Self { store, other, _servers: servers }
+    }
+
+    fn table(&self, options: Builder) -> IdempotencyTable {
+        options.over(self.store.clone()).unwrap()
+    }
+
+    /// Occupies all workers for one operation with the calls of `start`, until the result is dropped.
+    fn occupy<T>(&self, operation: Operation, start: impl FnMut(usize) -> T) -> Occupied<T> {
+        let singles = &self.store.singles;
+        let gate = Arc::new(Gate::default());
+        let before = singles.begun(operation);
+        for _ in 0..WORKERS {
+            singles.next(operation, Fault::DelayRequest(Arc::clone(&gate)));
+        }
+        let calls = (0..WORKERS).map(start).collect();
+        wait_until("busy workers", || singles.begun(operation) == before + WORKERS);
+        Occupied { gate, _calls: calls }
+    }
+
+    fn occupy_claims(&self, table: &IdempotencyTable) -> Occupied<impl Sized + use<>> {
+        self.occupy(Operation::Claim, |number| begin(table, &format!("busy {number}")))
+    }
+
+    fn occupy_completions(&self, table: &IdempotencyTable) -> Occupied<impl Sized + use<>> {
+        let leads = (0..WORKERS).map(|number| lead(block_on(begin(table, &format!("{number}!")))));
+        let mut leads: Vec<_> = leads.collect();
+        self.occupy(Operation::Complete, |_| leads.pop().unwrap().complete(page(0)))
+    }
+
+    fn assert_stored(&self) {
+        for number in 0..CALLERS {
+            let begun = self.other.begin_timeout(number.to_string(), Duration::ZERO);
+            assert!(matches!(begun, Ok(Begin::Replayed(it)) if it == page(number)), "{number}");
+        }
+    }
+}
+
+struct Occupied<T> {
+    gate: Arc<Gate>,
+    _calls: Vec<T>,
+}
+
+impl<T> Drop for Occupied<T> {
+    fn drop(&mut self) {
+        self.gate.open();
+    }
+}
+
+fn page(number: usize) -> Response {
+    Response::new(200, number.to_string().as_bytes())
+}
+
+/// Starts a future with its first poll. A batch may answer before that poll returns.
+fn started<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let mut future = Box::pin(future);
+    let first = future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+    async move {
+        match first {
+            Poll::Ready(output) => output,
+            Poll::Pending => future.await,
+        }
+    }
+}
+
+fn begin(
+    table: &IdempotencyTable,
+    key: &str,
+) -> impl Future<Output = Result<StoreBegin, Error>> + use<> {
+    started(table.request(key).begin_async())
+}
+
+fn begin_all(
+    table: &IdempotencyTable,
+) -> Vec<impl Future<Output = Result<StoreBegin, Error>> + use<>> {
+    (0..CALLERS).map(|number| begin(table, &number.to_string())).collect()
+}
+
+fn lead(begun: Result<StoreBegin, Error>) -> StoreLead {
+    match begun {
+        Ok(StoreBegin::Lead(lead)) => lead,
+        other => panic!("the key is free: {other:?}"),
+    }
+}
+
+fn complete_all(leads: Vec<StoreLead>) -> Vec<impl Future<Output = Result<(), StoreRefused>>> {
+    leads.into_iter().enumerate().map(|(number, lead)| lead.complete(page(number))).collect()
+}
+
+fn assert_batches_serve_each_caller(kind: &'static str, options: Builder) {
+    within(MAX_WAIT / 2, move || {
+        let setup = Setup::new(kind);
+        let table = setup.table(options);
+        let _completions = setup.occupy_completions(&table);
+        let _claims = setup.occupy_claims(&table);
+        let leads = begin_all(&table).into_iter().map(|begun| lead(block_on(begun)));
+        for completed in complete_all(leads.collect()) {
+            block_on(completed).unwrap();
+        }
+        setup.assert_stored();
+    });
+}
+
+#[test]
+fn claims_and_completions_do_not_wait_for_busy_workers() {
+    for kind in ["redis", "postgres"] {
+        assert_batches_serve_each_caller(kind, options());
+    }
+}
+
+#[test]
+fn stale_copies_do_not_wait_for_busy_workers() {
+    assert_batches_serve_each_caller("redis", options().stale_for(LONG));
+}
+
+#[test]
+fn each_caller_of_a_batch_gets_its_own_outcome() {
+    let setup = Setup::new("redis");
+    let table = setup.table(options());
+    setup.other.run("done", || page(1)).unwrap();
+    let _running = setup.other.begin("running").unwrap();
+    let _claims = setup.occupy_claims(&table);
+    let start = |key: &str, payload: Option<&str>| {
+        let request = table.request(key).timeout(Duration::ZERO);
+        started(match payload {
+            Some(payload) => request.fingerprint(payload).begin_async(),
+            None => request.begin_async(),
+        })
+    };
+    let all = [start("new", None), start("done", None), start("running", None)];
+    let [new, done, running] = all.map(block_on);
+    assert!(matches!(new, Ok(StoreBegin::Lead(_))));
+    assert!(matches!(done, Ok(StoreBegin::Replayed(response)) if response == page(1)));
+    assert_eq!(running.unwrap_err().kind(), ErrorKind::Timeout);
+    assert_eq!(block_on(start("done", Some("other"))).unwrap_err().kind(), ErrorKind::Mismatch);
+}
+
+#[test]
+fn lost_replies_to_batches_repeat_and_block_nothing() {
+    let setup = Setup::new("postgres");
+    let table = setup.table(options().at_most_once());
+    let completions = setup.occupy_completions(&table);
+    let claims = setup.occupy_claims(&table);
+    setup.store.loses_replies.store(true, Relaxed);
+    let begins = begin_all(&table);
+    let is_claimed = |number: usize| setup.other.look_up(number.to_string()).unwrap().is_some();
+    wait_until("the batches", || (0..CALLERS).all(is_claimed));
+    drop(claims);
+    let leads: Vec<_> = begins.into_iter().map(|begun| lead(block_on(begun))).collect();
+    assert!(leads.iter().all(|lead| lead.attempt() == 1));
+    let completed = complete_all(leads);
+    drop(completions);
+    for completed in completed {
+        block_on(completed).unwrap();
+    }
+    setup.assert_stored();
+}
+
+/// The caller leaves, or its table closes, while the store's reply to the batch is under way.
+#[test]
+fn grant_without_a_caller_is_released() {
+    for (reply_is_lost, closes) in [(false, false), (true, false), (false, true), (true, true)] {
+        let setup = Setup::new("postgres");
+        let table = setup.table(options().at_most_once());
+        let claims = setup.occupy_claims(&table);
+        setup.store.loses_replies.store(reply_is_lost, Relaxed);
+        let replies = setup.store.replies.lock();
+        let caller = begin(&table, "order");
+        wait_until("a grant", || setup.other.look_up("order").unwrap().is_some());
+        if closes {
+            table.close();
+        }
+        drop(caller);
+        drop(replies);
+        drop(claims);
+        let retry = setup.other.request("order").at_most_once().timeout(MAX_WAIT).begin();
+        assert!(matches!(retry, Ok(Begin::Lead(_))), "{reply_is_lost} {closes}: {retry:?}");
+    }
+}
+
+#[cfg(feature = "http")]
+mod requests {
+    use onceflight::http::{Idempotency, Keyed};
+
+    use super::*;
+
+    const UUID: &str = "00000000-0000-4000-8000-000000000007";
+
+    fn server(table: IdempotencyTable) -> Idempotency {
+        let user = |headers: &http::HeaderMap| headers["x-user"].as_bytes().to_vec();
+        Idempotency::builder().verified_principal(user).wait(Duration::ZERO).over(table)
+    }
+
+    fn order(server: &Idempotency, key: &str, user: &str) -> Keyed {
+        let request = http::Request::post("/pay").header("idempotency-key", key);
+        server.identify(&request.header("x-user", user).body("").unwrap()).unwrap().unwrap()
+    }
+
+    /// A verified user's UUID needs a read after its grant. In an old store, a short key needs one
+    /// before its claim.
+    #[test]
+    fn keys_with_other_names_do_not_wait_for_busy_workers() {
+        within(MAX_WAIT / 2, || {
+            let setup = Setup::new("redis");
+            setup.other.run("a record of an old store", || page(0)).unwrap();
+            let server = server(setup.table(options()));
+            drop(server.begin(&order(&server, "the first request", "ada")).unwrap());
+            let _claims = setup.occupy_claims(server.table());
+            for key in [UUID, "order-7"] {
+                drop(lead(block_on(server.begin_async(&order(&server, key, "ada")))));
+            }
+        });
+    }
+
+    /// Bob's response is in his own record, because Ada had the shared one at the time.
+    #[test]
+    fn response_under_another_name_is_replayed() {
+        let setup = Setup::new("redis");
+        let server = server(setup.table(options()));
+        let [ada, bob] = ["ada", "bob"].map(|user| order(&server, UUID, user));
+        let Ok(Begin::Lead(shared)) = server.begin(&ada) else { panic!("the key is new") };
+        let Ok(Begin::Lead(own)) = server.begin(&bob) else { panic!("the user is another") };
+        own.complete(page(1)).unwrap();
+        shared.cancel().unwrap();
+
+        let claims = setup.occupy_claims(server.table());
+        let retry = started(server.begin_async(&bob));
+        drop(claims);
+        assert!(matches!(block_on(retry), Ok(StoreBegin::Replayed(it)) if it == page(1)));
+    }
+}
