@@ -37,7 +37,7 @@ def _clear(table: Table, prefix: bytes, inner: Callable[[], object] | None) -> N
         inner()
     fork.reset_if_forked()
     # A running call leaves `leading` before its result is cached, so `leading` is read first.
-    for name in {*table._core.leading.copy(), *table._objects.keys()}:
+    for name in {*table._core.leading.copy(), *table._objects.keys(prefix)}:
         # A shortened key may belong to another function with a very long scope, whose work must not be repeated.
         if name.startswith(prefix) or (not table._holds and is_shortened_from(name, prefix)):
             table._forget(name)
