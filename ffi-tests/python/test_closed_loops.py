@@ -34,11 +34,15 @@ async def by_run(table, work):
     return await table.aio.run(KEY, work)
 
 
-async def by_batch(table, work):
-    async def load(_):
-        return [await work()]
+async def by_batch(table, work, keys=(KEY, "second key")):
+    async def load(missing):
+        return [await work()] * len(missing)
 
-    return (await table.aio.run_many([KEY], load))[0]
+    return (await table.aio.run_many(keys, load))[0]
+
+
+async def by_batch_of_one(table, work):
+    return await by_batch(table, work, [KEY])
 
 
 async def by_lock(table, work):
@@ -59,7 +63,7 @@ async def finish():
     return "done"
 
 
-@pytest.mark.parametrize("call", [by_run, by_batch, by_lock, by_generator])
+@pytest.mark.parametrize("call", [by_run, by_batch, by_batch_of_one, by_lock, by_generator])
 def test_the_next_job_takes_over_and_the_old_tasks_are_freed(job, table, call):
     for _ in range(1 + FOLLOWERS):
         job.start(call(table, job.hang))
@@ -91,7 +95,7 @@ def test_a_caller_that_does_not_wait_takes_over(job):
     assert table.stats().timeouts == 0
 
 
-@pytest.mark.parametrize("call", [by_run, by_batch])
+@pytest.mark.parametrize("call", [by_run, by_batch, by_batch_of_one])
 def test_at_most_once_blocks_the_key(job, url, call):
     with Table(url, completed_ttl=60, at_most_once=True) as table:
         job.strand(call(table, job.hang))
@@ -147,22 +151,31 @@ def test_callers_that_give_up_before_their_first_check_release_such_a_lead(job, 
 def test_a_lead_that_a_batch_has_claimed_but_not_used_is_cancelled(job, url):
     with Table(url, at_most_once=True) as table:
         leader = table.begin(KEY)
+        table.run("second key", int)
         job.strand(by_batch(table, job.hang), lambda: job.tasks[0] in waits._waits)
         leader.cancel()
         assert table.run(KEY, lambda: "done", timeout=PATIENCE) == "done"
 
 
+def test_the_leads_of_a_large_batch_are_cancelled_if_its_work_has_not_started(job, url):
+    keys = range(many.KEYS_PER_TURN + 1)
+    with Table(url, completed_ttl=60, at_most_once=True) as table:
+        job.strand(table.aio.run_many(keys, job.hang), lambda: table._core.leading)
+        assert not job.has_started
+        assert run(table.aio.run_many(keys, list)) == list(keys)
+
+
 @pytest.mark.parametrize("url", ["sqlite"], indirect=True)
 def test_a_batch_that_is_about_to_save_its_results_is_not_repeated(job, url, monkeypatch):
     has_results, may_save = threading.Event(), threading.Event()
-    save = many._Batch.save
+    save = many.Batch.save
 
     def save_late(batch):
         has_results.set()
         assert may_save.wait(PATIENCE)
         return save(batch)
 
-    monkeypatch.setattr(many._Batch, "save", save_late)
+    monkeypatch.setattr(many.Batch, "save", save_late)
     with Table(url, completed_ttl=60) as table:
         job.strand(by_batch(table, finish), has_results.is_set)
         try:

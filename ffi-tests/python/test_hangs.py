@@ -9,6 +9,7 @@ import gc
 import threading
 import unittest
 import weakref
+from contextlib import ExitStack
 
 from hung_work import BRIEF, LIMIT, Clock, Hangs, Work, cancelled_early
 from test_stale import LONG, InMemory, wait_for_refreshes
@@ -155,9 +156,12 @@ class Cases(Hangs):
         self.assertEqual(work.calls, 1)
 
     def test_hung_batch_is_logged_for_cancelled_tasks(self):
-        table, key = self.table(), self.key()
-        with table.begin(key):
-            self.assert_logged_once(cancelled_early(lambda: table.aio.run_many([key], self.fail)), self.advice)
+        for count in (1, 2):
+            table, keys = self.table(), [self.key() for _ in range(count)]
+            with self.subTest(count=count), ExitStack() as leads:
+                for key in keys:
+                    leads.enter_context(table.begin(key))
+                self.assert_logged_once(cancelled_early(lambda: table.aio.run_many(keys, self.fail)), self.advice)
 
     def test_hung_batch_is_replaced_after_its_limit(self):
         table, key, work = self.table(**self.limit), self.key(), Work(self)

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import threading
 import unittest
 import uuid
 from typing import Any, Callable
+from unittest import mock
 
 import wsgi_servers
+
+from onceflight._table import many, to_thread
 
 from stores import PATIENCE, Sqlite, Thread, on_every_store
 from support import onceflight, python, until_waiting
@@ -221,6 +225,85 @@ class Cases:
 
         asyncio.run(main())
         self.assertEqual(table.run_many(["a", "b"], doubled, timeout=PATIENCE), ["aa", "bb"])
+
+    def test_large_batch_lets_other_tasks_run(self: Any) -> None:
+        table, keys = self.open(completed_ttl=3600), [str(number) for number in range(100)]
+        steps_per_turn = [0]
+
+        def counted(function: Callable[..., Any]) -> Callable[..., Any]:
+            def call(*arguments: Any) -> Any:
+                steps_per_turn[-1] += 1
+                return function(*arguments)
+
+            return call
+
+        async def main() -> list[str]:
+            task = asyncio.ensure_future(table.aio.run_many(keys, doubled))
+            while not task.done():
+                steps_per_turn.append(0)
+                await asyncio.sleep(0)
+            return await task
+
+        table._name = counted(table._name)
+        with mock.patch.object(many, "KEYS_PER_TURN", 10):
+            with mock.patch.object(many.Run, "advance", counted(many.Run.advance)):
+                for kind in ("misses", "hits"):
+                    self.assertEqual(asyncio.run(main()), doubled(keys))
+                    self.assertEqual(max(steps_per_turn), 10, kind)
+
+    def test_task_that_is_cancelled_between_keys_neither_repeats_nor_blocks_work(self: Any) -> None:
+        sleep = asyncio.sleep
+        keys = list("abcdefg")
+
+        def work(missing: list[str]) -> list[str]:
+            done.extend(missing)
+            return doubled(missing)
+
+        async def pause(seconds: float) -> None:
+            if next(pauses_left) == 0:
+                asyncio.current_task().cancel()
+            await sleep(seconds)
+
+        stages = set()
+        for cancelled_pause in itertools.count():
+            table, done = self.open(at_most_once=True, completed_ttl=3600), []
+            pauses_left = itertools.count(cancelled_pause, -1)
+            table.run_many(keys[:1], work)
+            with mock.patch.object(many, "KEYS_PER_TURN", 2), mock.patch.object(asyncio, "sleep", pause):
+                try:
+                    asyncio.run(table.aio.run_many(keys, work))
+                    break
+                except asyncio.CancelledError:
+                    stages.add(len(done))
+            self.assertEqual(table.run_many(keys, work, timeout=PATIENCE), doubled(keys))
+            self.assertCountEqual(done, keys)
+        self.assertEqual(stages, {1, len(keys)}, "cancellations both before and after the work")
+
+    def test_task_with_one_key_starts_no_thread(self: Any) -> None:
+        table = self.open(completed_ttl=3600)
+        lead = table.begin("busy")
+
+        async def main() -> None:
+            self.assertEqual(await table.aio.run_many(["a"], doubled), ["aa"])
+            self.assertEqual(await table.aio.run_many(["a", "a"], never), ["aa", "aa"])
+            for timeout in (0, 0.01):
+                (late,) = await table.aio.run_many(["busy"], never, timeout=timeout, return_exceptions=True)
+                self.assertIsInstance(late, onceflight.Timeout)
+            follower = asyncio.ensure_future(table.aio.run_many(["busy"], doubled))
+            await asyncio.sleep(0)
+            lead.cancel()
+            self.assertEqual(await follower, ["busybusy"])
+
+        with mock.patch.object(to_thread, "start_thread", self.fail):
+            asyncio.run(main())
+
+    def test_task_with_one_key_cannot_wait_for_itself(self: Any) -> None:
+        table = self.open()
+
+        async def recurse(keys: list[str]) -> list[Any]:
+            return await table.aio.run_many(keys, never, return_exceptions=True)
+
+        self.assertRaises(onceflight.WouldDeadlock, asyncio.run, table.aio.run_many(["a"], recurse))
 
 
 class InMemory(Cases, unittest.TestCase):

@@ -17,6 +17,7 @@ import snapshot_values
 from snapshot_values import Frozen, Language, Pair, PartlyCompared, generate, modify
 
 from onceflight import Table, dedupe
+from onceflight._values import snapshots
 from onceflight._values.names import encode_argument, to_name
 from onceflight._values.snapshots import snapshot
 
@@ -123,6 +124,30 @@ class Properties(unittest.TestCase):
                 modify(rng, values[0])
         self.assertGreater(repeats, 1000)
         self.assertGreater(len(keys_by_snapshot), 1000)
+
+    def test_equal_snapshots_imply_equal_keys_if_each_collection_is_hashed(self):
+        with mock.patch.object(snapshots, "MIN_DIGEST_ITEMS", 0):
+            self.test_equal_snapshots_imply_equal_keys()
+
+    def test_one_item_distinguishes_large_collections(self):
+        class Text(str):
+            pass
+
+        values = [0, False, 0.0, -0.0, None, "a", Text("a"), b"a", memoryview(b"a"), (0,), [0], {0}, {0: 0}]
+        items = [0.5] * 2000
+        load = numbering()
+        results = []
+        for items[-1] in values:
+            results.append(indexed(load, items))
+        self.assertEqual(results, list(range(1, len(values) + 1)))
+
+    def test_large_collection_that_contains_itself_is_rejected(self):
+        items = [0] * 100
+        items += [items] * 100
+        self.assertRaisesRegex(TypeError, "default key", numbering(), items)
+
+    def test_digest_does_not_depend_on_the_identity_of_items(self):
+        self.assertEqual(snapshot([["tea"] * 100]), snapshot([["".join("tea") for _ in range(100)]]))
 
     def test_histories_agree_with_the_path_without_snapshots(self):
         for seed in range(6):

@@ -179,15 +179,15 @@ def test_failed_renew_keeps_the_old_result_and_releases_its_guard(store, table, 
     del caught  # Its traceback has kept the guard alive until now.
 
 
-@pytest.mark.parametrize("is_batch", [False, True])
-def test_cancelled_task_ends_and_its_result_is_stored(store, table, other, is_batch):
+@pytest.mark.parametrize("batch", [None, ["k"], ["k", "other"]])
+def test_cancelled_task_ends_and_its_result_is_stored(store, table, other, batch):
     async def work(*_):
         store.fail()
         asyncio.current_task().cancel()
-        return ["sent"] if is_batch else "sent"
+        return ["sent"] * len(batch) if batch else "sent"
 
     with pytest.raises(asyncio.CancelledError):
-        asyncio.run(table.aio.run_many(["k"], work) if is_batch else table.aio.run("k", work))
+        asyncio.run(table.aio.run_many(batch, work) if batch else table.aio.run("k", work))
     store.recover()
     assert other.run("k", lambda: "repeated", timeout=TIMEOUT) == "sent"
 
