@@ -124,27 +124,36 @@ impl Setup {
         options.over(self.store.clone()).unwrap()
     }
 
-    /// Occupies all workers for one operation with the calls of `start`, until the result is dropped.
-    fn occupy<T>(&self, operation: Operation, start: impl FnMut(usize) -> T) -> Occupied<T> {
-        let singles = &self.store.singles;
+    /// Makes the next single call of each worker hang, until the result is dropped.
+    fn hold<T>(&self, operation: Operation) -> Occupied<T> {
         let gate = Arc::new(Gate::default());
-        let before = singles.begun(operation);
         for _ in 0..WORKERS {
-            singles.next(operation, Fault::DelayRequest(Arc::clone(&gate)));
+            self.store.singles.next(operation, Fault::DelayRequest(Arc::clone(&gate)));
         }
-        let calls = (0..WORKERS).map(start).collect();
-        wait_until("busy workers", || singles.begun(operation) == before + WORKERS);
-        Occupied { gate, _calls: calls }
+        Occupied { gate, calls: Vec::new() }
     }
 
     fn occupy_claims(&self, table: &IdempotencyTable) -> Occupied<impl Sized + use<>> {
-        self.occupy(Operation::Claim, |number| begin(table, &format!("busy {number}")))
+        let mut occupied = self.hold(Operation::Claim);
+        // A claim joins a batch instead if a worker has yet to finish an earlier job.
+        while occupied.gate.waiting() < WORKERS {
+            let waiting = occupied.gate.waiting();
+            let key = format!("busy {}", occupied.calls.len());
+            occupied.calls.push(begin(table, &key));
+            let is_granted = || self.other.look_up(&key).unwrap().is_some();
+            wait_until("a claim", || occupied.gate.waiting() > waiting || is_granted());
+        }
+        occupied
     }
 
     fn occupy_completions(&self, table: &IdempotencyTable) -> Occupied<impl Sized + use<>> {
-        let leads = (0..WORKERS).map(|number| lead(block_on(begin(table, &format!("{number}!")))));
-        let mut leads: Vec<_> = leads.collect();
-        self.occupy(Operation::Complete, |_| leads.pop().unwrap().complete(page(0)))
+        let mut occupied = self.hold(Operation::Complete);
+        for number in 0..WORKERS {
+            let lead = lead(block_on(begin(table, &format!("unsaved {number}"))));
+            occupied.calls.push(lead.complete(page(0)));
+        }
+        occupied.gate.wait_together(WORKERS);
+        occupied
     }
 
     fn assert_stored(&self) {
@@ -157,7 +166,7 @@ impl Setup {
 
 struct Occupied<T> {
     gate: Arc<Gate>,
-    _calls: Vec<T>,
+    calls: Vec<T>,
 }
 
 impl<T> Drop for Occupied<T> {
@@ -323,7 +332,7 @@ mod requests {
             let setup = Setup::new("redis");
             setup.other.run("a record of an old store", || page(0)).unwrap();
             let server = server(setup.table(options()));
-            drop(server.begin(&order(&server, "the first request", "ada")).unwrap());
+            drop(server.begin(&order(&server, "first", "ada")).unwrap());
             let _claims = setup.occupy_claims(server.table());
             for key in [UUID, "order-7"] {
                 drop(lead(block_on(server.begin_async(&order(&server, key, "ada")))));

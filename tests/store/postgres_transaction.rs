@@ -297,7 +297,7 @@ fn transaction_waiters_leave_connections_free() {
         let mut few = 0;
         eventually("few that wait", || {
             let count = sessions_that_wait(&mut sql, &shop.schema);
-            few = if count <= 4 { few + 1 } else { 0 };
+            few = if count <= 2 { few + 1 } else { 0 };
             thread::sleep(Duration::from_millis(5));
             (few == 100).then_some(())
         });

@@ -169,6 +169,7 @@ impl<'a> Call<'a> {
         let result = self.send(access, request);
         match &result {
             Ok(results) if results.is_empty() => self.sent_at.set(sent_before),
+            Err(error) if *error == call_context::stopped() => {}
             Err(_) if !self.has_stalled.get() => return Ok(Vec::new()),
             _ => self.record_health(access, &result),
         }
@@ -217,8 +218,12 @@ impl<'a> Call<'a> {
         }
     }
 
+    pub(super) fn shows_health<T>(&self, result: &Result<T, Error>) -> bool {
+        self.purpose.records_health(result.as_ref().err(), self.calls.0.store_timeout)
+    }
+
     fn record_health<T>(&self, access: Access, result: &Result<T, Error>) {
-        if self.purpose.records_health() && (access == Access::Write || result.is_err()) {
+        if self.shows_health(result) && (access == Access::Write || result.is_err()) {
             self.calls.0.health.record(result);
         }
     }
@@ -277,5 +282,16 @@ mod tests {
             assert!(!has_time_after(save, &Err(Error::store("it is stopped"))));
         }
         assert!(!has_time_after(Purpose::Claim { limit: FOREVER }, &Ok(())));
+    }
+
+    /// A table that is dropped gives its last releases only a few milliseconds.
+    #[test]
+    fn short_cleanup_that_times_out_is_no_outage() {
+        for (limit, is_outage) in [(TIMEOUT / 2, false), (FOREVER, true)] {
+            let calls = Calls::new(Arc::new(MemoryStore::new()), TIMEOUT, WorkerPool::default());
+            let call = calls.start(Purpose::Cleanup { limit });
+            let _ = call.single(Access::Write, |_, _| Err::<(), _>(Error::store("no reply")));
+            assert_eq!(calls.is_failing(), is_outage);
+        }
     }
 }

@@ -21,6 +21,7 @@ mod purpose;
 mod requests;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use self::admission::Admission;
@@ -48,17 +49,19 @@ struct Shared {
     pool: WorkerPool,
     health: StoreHealth,
     admission: Arc<Admission>,
+    releases: AtomicU64,
 }
 
 impl Calls {
     pub fn new(store: Arc<dyn Store>, store_timeout: Duration, pool: WorkerPool) -> Self {
         Self(Arc::new(Shared {
-            capabilities: store.capabilities(),
+            capabilities: Capabilities::of(&*store),
             store,
             store_timeout,
             pool,
             health: StoreHealth::default(),
             admission: Arc::default(),
+            releases: AtomicU64::new(0),
         }))
     }
 
@@ -86,6 +89,11 @@ impl Calls {
     /// Returns whether the store's latest request has failed.
     pub(super) fn is_failing(&self) -> bool {
         self.0.health.is_unavailable_for(Duration::ZERO)
+    }
+
+    /// Returns the number of releases and withdrawals that the store has answered.
+    pub(super) fn count_releases(&self) -> u64 {
+        self.0.releases.load(Ordering::Relaxed)
     }
 
     /// Returns whether a contended write that was first sent at `since` may be sent again.

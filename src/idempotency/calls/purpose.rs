@@ -5,10 +5,10 @@
 //! | `Claim` | the caller's limit | ordinary, after its [admission](super::admission) | recorded |
 //! | `Grant` | the caller's limit | must finish | recorded |
 //! | `Heartbeat` | a quarter of the lease | first | recorded |
-//! | `Renewal` | the store timeout; short in an outage | first | recorded |
-//! | `Settlement` | as for `Renewal`; restarts | must finish, and is urgent once due | recorded |
+//! | `Renewal` | the store timeout; short in an outage; restarts | first | recorded |
+//! | `Settlement` | as for `Renewal` | must finish, and is urgent once due | recorded |
 //! | `Retry` | the store timeout, and extra time; restarts | urgent | recorded |
-//! | `Cleanup` | its limit | urgent | recorded |
+//! | `Cleanup` | its limit | urgent | recorded, unless a short limit may have caused the error |
 //! | `Purge` | the store timeout | ordinary | recorded |
 //! | `Operation` | its limit; restarts | ordinary | the caller gets the error instead |
 //! | `Optional` | its limit | ordinary | ignored |
@@ -19,6 +19,7 @@
 use std::time::Duration;
 
 use super::health::StoreHealth;
+use crate::error::Error;
 use crate::platform::clock::{FOREVER, NEVER, Timestamp, from_now};
 use crate::store::api::call_context::Priority;
 
@@ -101,7 +102,14 @@ impl Purpose {
         }
     }
 
-    pub(super) fn records_health(self) -> bool {
-        !matches!(self, Self::Operation { .. } | Self::Optional { .. })
+    /// Returns whether a request that has succeeded, or has this error, shows the store's health.
+    pub(super) fn records_health(self, error: Option<&Error>, store_timeout: Duration) -> bool {
+        match self {
+            Self::Operation { .. } | Self::Optional { .. } => false,
+            Self::Cleanup { limit } if limit < store_timeout => {
+                error.is_none_or(Error::is_unavailable)
+            }
+            _ => true,
+        }
     }
 }

@@ -5,6 +5,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "this is the one place that calls the store")]
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Call;
@@ -28,8 +29,6 @@ macro_rules! forward {
 impl Call<'_> {
     forward! {
         Write fn checkpoint(key: &RecordKey, held: Held, data: &[u8]) -> Settled;
-        Write fn release(key: &RecordKey, held: Held, release: Release) -> Settled;
-        Write fn withdraw(key: &RecordKey, token: Token) -> ();
         Write fn forget(key: &RecordKey) -> bool;
         Write fn evict(key: &RecordKey) -> bool;
         Read fn read(key: &RecordKey) -> Option<Record>;
@@ -108,6 +107,20 @@ impl Call<'_> {
         self.batch(Write, |store, deadline| store.complete_many(completions, deadline))
     }
 
+    pub fn release(&self, key: &RecordKey, held: Held, release: Release) -> Result<Settled, Error> {
+        self.single(Write, |store, deadline| store.release(key, held, release, deadline))
+            .inspect(|_| self.count_release())
+    }
+
+    pub fn withdraw(&self, key: &RecordKey, token: Token) -> Result<(), Error> {
+        self.single(Write, |store, deadline| store.withdraw(key, token, deadline))
+            .inspect(|()| self.count_release())
+    }
+
+    fn count_release(&self) {
+        self.calls.0.releases.fetch_add(1, Ordering::Relaxed);
+    }
+
     pub(super) fn read_many(&self, keys: &[&RecordKey]) -> Result<Vec<Option<Record>>, Error> {
         self.batch(Read, |store, deadline| store.read_many(keys, deadline))
     }
@@ -128,7 +141,7 @@ impl Call<'_> {
 
     pub fn purge(&self, max: usize) -> Result<usize, Error> {
         let result = self.send(Write, |store, deadline| store.purge(max, deadline));
-        if self.purpose.records_health() {
+        if self.shows_health(&result) {
             self.calls.0.health.record_purge(&result);
         }
         result

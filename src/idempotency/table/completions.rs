@@ -27,7 +27,7 @@ impl StoreTable {
         self.check_fork()?;
         if self.calls.capabilities().shares_round_trips
             && let Some(server) = self.driver.server_of_queued(lead)
-            && self.pool.has_backlog(Lane::Settle, Lane::SettleBatch(server))
+            && self.pool.batches_completions(server)
             && let Some(turn) = self.pool.take_turn(lead)
         {
             if self.completions.push(server, QueuedCompletion { turn, task: Box::new(call) }) {

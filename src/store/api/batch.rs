@@ -23,6 +23,9 @@ pub struct Completion<'a> {
     pub ttl: Duration,
 }
 
+/// A larger request shares no round trip with other callers, because its transfer would delay them.
+pub(crate) const MAX_SHARED_REQUEST_LEN: usize = 64 << 10;
+
 /// Maximum number of keys in one call.
 const MAX_KEYS: usize = 1000;
 

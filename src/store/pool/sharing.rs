@@ -8,8 +8,9 @@
 //!
 //! - A batch is only a fast path. A member that gets no answer, or whose batch fails, makes its own
 //!   call. The error of one request therefore reaches no other caller.
-//! - A batch ends at the earliest deadline of its members, including their grace periods. No
-//!   request is thus in flight after its caller has given up.
+//! - A batch ends at the earliest deadline of its members, including their grace periods, unless
+//!   its transfer makes progress. Members wait for that end, so no request is in flight after its
+//!   caller has given up.
 //! - The members have the sender's [rank](super::waiters). A heartbeat thus waits for no other
 //!   requests, and no new claims get through while saves are overdue.
 //! - Calls with short timeouts have their own batches, because they would end those of others early.
@@ -29,6 +30,7 @@ use crate::error::Error;
 use crate::platform::clock::{self, Timestamp};
 use crate::platform::sync::Mutex;
 use crate::store::RecordId;
+use crate::store::api::batch::MAX_SHARED_REQUEST_LEN;
 use crate::store::api::call_context::{self, GRACE_PERIOD, Precondition};
 
 /// Maximum number of calls in a batch. A server runs a batch on one core, so a longer queue is
@@ -37,9 +39,6 @@ pub(crate) const MAX_MEMBERS: usize = 256;
 
 /// Maximum number of bytes in the requests of a batch.
 const MAX_BATCH_LEN: usize = 1 << 20;
-
-/// A larger request goes alone, because its transfer would delay the other members.
-const MAX_REQUEST_LEN: usize = 64 << 10;
 
 /// A request that can share a round trip with others of its type. It must be idempotent.
 pub(crate) trait Batchable: Send + Sync + 'static {
@@ -100,7 +99,7 @@ impl<C: Poolable> Pool<C> {
         alone: impl FnOnce() -> Result<R::Answer, Error>,
     ) -> Result<R::Answer, Error> {
         self.check_fork()?;
-        if len > MAX_REQUEST_LEN {
+        if len > MAX_SHARED_REQUEST_LEN {
             return alone();
         }
         if self.state.lock().try_take_slot() {

@@ -63,6 +63,10 @@ const THREADS: Scenario = Scenario {
     closes: false,
 };
 
+const TASKS: Scenario = Scenario { caller: Caller::Tasks, ..THREADS };
+
+const SQLITE: Scenario = Scenario { store: Store::Sqlite, rate: 70, ..THREADS };
+
 /// With enough connections, async callers queue for the table's workers instead. An HTTP key is
 /// short, so the store is Memcached, whose calls share no round trip.
 const ASGI: Scenario = Scenario {
@@ -94,24 +98,33 @@ const LONG_WORK: Scenario = Scenario {
     ..THREADS
 };
 
-#[test]
-fn threads_on_mysql() {
-    test(Scenario { store: Store::Mysql, ..THREADS });
+/// Generates a test for each name and scenario.
+macro_rules! tests {
+    ($($name:ident: $scenario:expr,)+) => {$(
+        #[test]
+        fn $name() {
+            test($scenario);
+        }
+    )+};
 }
 
-#[test]
-fn wsgi_on_sqlite() {
-    test(Scenario { store: Store::Sqlite, caller: Caller::Wsgi, rate: 70, ..THREADS });
-}
-
-#[test]
-fn asgi_on_memcached() {
-    test(ASGI);
-}
-
-#[test]
-fn proxy_on_memcached() {
-    test(Scenario { caller: Caller::Proxy, ..ASGI });
+tests! {
+    threads_on_sqlite: SQLITE,
+    tasks_on_sqlite: Scenario { caller: Caller::Tasks, rate: 120, ..SQLITE },
+    wsgi_on_sqlite: Scenario { caller: Caller::Wsgi, ..SQLITE },
+    asgi_on_sqlite: Scenario { caller: Caller::Asgi, ..SQLITE },
+    proxy_on_sqlite: Scenario { caller: Caller::Proxy, ..SQLITE },
+    threads_on_memcached: Scenario { store: Store::Memcached, rate: 40, ..THREADS },
+    tasks_on_memcached: Scenario { caller: Caller::Tasks, ..ASGI },
+    wsgi_on_memcached: Scenario { store: Store::Memcached, caller: Caller::Wsgi, rate: 40, ..THREADS },
+    asgi_on_memcached: ASGI,
+    proxy_on_memcached: Scenario { caller: Caller::Proxy, ..ASGI },
+    threads_on_postgres: THREADS,
+    threads_on_mysql: Scenario { store: Store::Mysql, ..THREADS },
+    threads_on_redis: Scenario { store: Store::Redis, ..THREADS },
+    tasks_on_postgres: TASKS,
+    tasks_on_mysql: Scenario { store: Store::Mysql, ..TASKS },
+    tasks_on_redis: Scenario { store: Store::Redis, ..TASKS },
 }
 
 #[test]

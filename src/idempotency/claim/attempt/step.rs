@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use super::{ClaimAttempt, ClaimState, Next, Transition};
 use crate::error::{Error, ErrorKind};
@@ -96,6 +97,20 @@ impl ClaimAttempt {
             Ok,
         );
         self.accept(claim, claimed)
+    }
+
+    /// Gives up an open claim that has no reply, because its caller has gone. Returns whether there
+    /// was such a claim.
+    pub(in crate::idempotency::claim) fn withdraw_unanswered_claim(&mut self) -> bool {
+        let ClaimState::Open(claim) = &self.state else { return false };
+        if claim.reply.is_some() {
+            return false;
+        }
+        if let Some(sent_at) = claim.sent_at {
+            self.release_claim_later(claim.permit.token, sent_at);
+        }
+        self.state = ClaimState::Over;
+        true
     }
 
     /// Returns whether neither a suspension nor an unrecorded response makes
@@ -214,11 +229,9 @@ impl ClaimAttempt {
 /// An outage of the server, which each attempt must [accept](ClaimAttempt::accept).
 pub(super) fn send_together(
     members: &mut [(&ClaimAttempt, &mut OpenClaim)],
+    limit: Duration,
 ) -> Result<Vec<Option<Claimed>>, Error> {
-    let limits = members.iter().map(|(attempt, claim)| attempt.time_limit_for(&claim.permit));
-    let (Some(limit), [(first, first_claim), ..]) = (limits.min(), &*members) else {
-        return Ok(Vec::new());
-    };
+    let Some((first, first_claim)) = members.first() else { return Ok(Vec::new()) };
     let calls = &first.shared.calls.clone();
     let call = calls.start(Purpose::Claim { limit });
     let mut requests = members.iter().map(|(attempt, _)| &attempt.request);
@@ -253,7 +266,8 @@ pub(super) fn send_together(
 struct LockWaitSlot<'a>(&'a AtomicUsize);
 
 impl<'a> LockWaitSlot<'a> {
-    const MAX: usize = 4;
+    /// This is half of a server's default connections.
+    const MAX: usize = 2;
 
     fn acquire(count: &'a AtomicUsize) -> Option<Self> {
         let slot = Self(count);

@@ -40,16 +40,24 @@ fn overload_ends_with_the_backlog_of_claims() {
 
 #[test]
 fn batch_of_claims_waits_for_a_backlog_of_saves() {
-    let limits = [(Lane::Settle, 16 + MAX_WAITING_SAVES), (Lane::SettleBatch(0), 3)];
-    for (saves, limit) in limits {
-        for (count, may_claim) in [(limit, true), (limit + 1, false)] {
-            let mut state = State::default();
-            (0..count).for_each(|_| state.push(saves, Job(None, Box::new(|| ()))));
-            state.push(Lane::ClaimBatch(0), Job(None, Box::new(|| ())));
-            let mut started = std::iter::from_fn(|| state.next());
-            assert_eq!(started.any(|(lane, _)| lane == Lane::ClaimBatch(0)), may_claim);
-        }
+    for (saves, may_claim) in [(3, true), (4, false)] {
+        let mut state = State::default();
+        (0..saves).for_each(|_| state.push(Lane::SettleBatch(0), Job(None, Box::new(|| ()))));
+        state.push(Lane::ClaimBatch(0), Job(None, Box::new(|| ())));
+        let mut started = std::iter::from_fn(|| state.next());
+        assert_eq!(started.any(|(lane, _)| lane == Lane::ClaimBatch(0)), may_claim);
     }
+}
+
+#[test]
+fn claims_form_no_batches_while_many_single_saves_wait() {
+    let pool = WorkerPool::default();
+    let push = |lane| pool.0.state.lock().push(lane, Job(None, Box::new(|| ())));
+    push(Lane::ClaimBatch(0));
+    (0..MAX_WAITING_SAVES).for_each(|_| push(Lane::Settle));
+    assert!(pool.batches_claims(0));
+    push(Lane::Settle);
+    assert!(!pool.batches_claims(0));
 }
 
 #[test]

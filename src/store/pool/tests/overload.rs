@@ -196,6 +196,7 @@ fn advancing_queue_for_a_full_server_restarts_no_timeout() {
     let held = pool.get(test_deadline()).unwrap();
     assert!(pool.get(Instant::now()).is_err_and(|error| error.is_full()));
     pool.state.lock().retry_at = NEVER;
+    keep_responding(&pool);
     let error = thread::scope(|scope| {
         let claim = scope.spawn(|| pool.get(Instant::now() + SHORT * 5).err());
         let give_up_at = test_deadline();
