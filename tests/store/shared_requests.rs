@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use onceflight::store::{self, Claim, Claimed, Held, RecordKey, Settled, Store};
+use onceflight::store::{
+    self, Claim, Claimed, Completion, Held, RecordKey, Response, Settled, Store,
+};
 use test_support::polling::wait_until;
 use test_support::proxy::Proxy;
 
@@ -14,6 +16,7 @@ use crate::orders::{Orders, options};
 
 suite!(batching: alone:
     waiting_calls_share_requests,
+    waiting_batches_share_requests,
     waiting_followers_share_requests,
     one_of_the_waiting_claims_of_a_key_leads,
     large_responses_are_replayed_beside_small_ones,
@@ -82,6 +85,39 @@ fn waiting_calls_share_requests(world: &World) {
         let evictions =
             world.backend.name == "mysql" || count(&proxy, |at| assert!(store.evict(&keys[at]))).1;
         claims && renewals && completions && reads && replays && evictions
+    };
+    assert!((0..ATTEMPTS).any(shares_requests));
+}
+
+/// Each caller claims a new key and one that has a response, and completes the new one.
+fn waiting_batches_share_requests(world: &World) {
+    let (proxy, url) = distant(world);
+    let store = with_one_connection(&url);
+    let done = new_keys(world);
+    for key in &done {
+        let held = world.store().lead(key, &claim()).held;
+        assert_eq!(world.store().complete(key, held, key.key(), LONG), Settled::Done);
+    }
+    let shares_requests = |_| {
+        let keys = new_keys(world);
+        let (leads, claims): (Vec<Held>, _) = count(&proxy, |at| {
+            let claims = [(&keys[at], claim()), (&done[at], claim())];
+            let mut results = store.0.claim_many(&claims, soon()).unwrap().into_iter();
+            // A store may leave any key to a single call.
+            let [new, old] = claims.map(|(key, claim)| {
+                results.next().flatten().unwrap_or_else(|| store.claim(key, &claim))
+            });
+            assert_eq!(completed(old).data(), done[at].key());
+            led(&claims[0].1, new).held
+        });
+        let (_, completions) = count(&proxy, |at| {
+            let response = &Response::new(200, keys[at].key());
+            let own = Completion { key: &keys[at], held: leads[at], response, ttl: LONG };
+            let stale = Completion { key: &done[at], ..own };
+            assert_eq!(store.0.complete_many(&[stale, own], soon()).unwrap(), [false, true]);
+            assert_eq!(world.store().record(&keys[at]).response.as_ref(), Some(response));
+        });
+        claims && completions
     };
     assert!((0..ATTEMPTS).any(shares_requests));
 }

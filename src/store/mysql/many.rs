@@ -69,6 +69,16 @@ pub(super) fn claim(
     claims: &[(&RecordKey, Claim<'_>)],
     deadline: Instant,
 ) -> Result<Vec<Option<Claimed>>, Error> {
+    store
+        .pool
+        .share_claims(claims, deadline, |claims, deadline| send_claims(store, claims, deadline))
+}
+
+fn send_claims(
+    store: &MysqlStore,
+    claims: &[(&RecordKey, Claim<'_>)],
+    deadline: Instant,
+) -> Result<Vec<Option<Claimed>>, Error> {
     let highest_seen = store.highest.get();
     let mut rows = read_claimed(store, claims, deadline)?;
     let vacant = claims.iter().filter(|(key, claim)| is_vacant(key, claim, rows.get(&key.id())));
@@ -187,6 +197,16 @@ pub(super) fn renew(
 }
 
 pub(super) fn complete(
+    store: &MysqlStore,
+    all: &[Completion<'_>],
+    deadline: Instant,
+) -> Result<Vec<bool>, Error> {
+    store
+        .pool
+        .share_completions(all, deadline, |all, deadline| send_completions(store, all, deadline))
+}
+
+fn send_completions(
     store: &MysqlStore,
     all: &[Completion<'_>],
     deadline: Instant,

@@ -24,9 +24,13 @@ impl<C: Poolable> Pool<C> {
         Reservation(self)
     }
 
+    pub(super) fn has_reservation(&self) -> bool {
+        RESERVED_IN.get() == Some(ptr::from_ref(self).addr())
+    }
+
     /// Ends this thread's reservation, and returns whether it had one. The caller then owns the slot.
     pub(super) fn take_reservation(&self) -> bool {
-        let is_reserved = RESERVED_IN.get() == Some(ptr::from_ref(self).addr());
+        let is_reserved = self.has_reservation();
         if is_reserved {
             RESERVED_IN.set(None);
         }

@@ -19,6 +19,7 @@
 
 use std::any::Any;
 use std::collections::HashSet;
+use std::iter;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -44,10 +45,10 @@ const MAX_BATCH_LEN: usize = 1 << 20;
 pub(crate) trait Batchable: Send + Sync + 'static {
     type Answer: Send + 'static;
 
-    /// Returns the record that the request may lock. A batch has at most one request for each such
+    /// Returns the records that the request may lock. A batch has at most one request for each such
     /// record, and is sorted by them, so that two batches cannot deadlock.
-    fn locked_record(&self) -> Option<RecordId> {
-        None
+    fn locked_records(&self) -> impl Iterator<Item = RecordId> {
+        iter::empty()
     }
 
     /// Returns whether one batch can contain both requests.
@@ -99,7 +100,8 @@ impl<C: Poolable> Pool<C> {
         alone: impl FnOnce() -> Result<R::Answer, Error>,
     ) -> Result<R::Answer, Error> {
         self.check_fork()?;
-        if len > MAX_SHARED_REQUEST_LEN {
+        // A sender that already has a slot makes its batch's requests through this method too.
+        if len > MAX_SHARED_REQUEST_LEN || self.has_reservation() {
             return alone();
         }
         if self.state.lock().try_take_slot() {
@@ -141,7 +143,7 @@ fn send<R: Batchable>(
     mut members: Vec<Arc<Member<R>>>,
     send_batch: impl FnOnce(&[&R], Instant) -> Result<Answers<R>, Error>,
 ) {
-    members.sort_by_key(|member| member.request.locked_record());
+    members.sort_by_key(|member| member.request.locked_records().next());
     let requests: Vec<_> = members.iter().map(|member| &member.request).collect();
     let sent_at = clock::now();
     let started = Instant::now();
@@ -189,7 +191,7 @@ impl<R: Batchable> Member<R> {
         &self,
         peers: impl Iterator<Item = &'a Arc<Waiter<Call>>>,
     ) -> (Vec<Arc<Waiter<Call>>>, Vec<Arc<Self>>) {
-        let mut records: HashSet<_> = self.request.locked_record().into_iter().collect();
+        let mut records: HashSet<_> = self.request.locked_records().collect();
         let mut len = self.len;
         let candidates = peers.filter_map(|waiter| {
             let member = Arc::clone(waiter.call.member.as_ref()?).downcast::<Self>().ok()?;
@@ -200,9 +202,10 @@ impl<R: Batchable> Member<R> {
                 && member.request.is_compatible(&self.request)
                 && member.precondition.as_deref().is_none_or(Precondition::holds)
                 && len + member.len <= MAX_BATCH_LEN
-                && member.request.locked_record().is_none_or(|id| records.insert(id));
+                && !member.request.locked_records().any(|id| records.contains(&id));
             if is_chosen {
                 len += member.len;
+                records.extend(member.request.locked_records());
             }
             is_chosen
         });

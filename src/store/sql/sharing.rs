@@ -2,10 +2,12 @@
 //!
 //! In each method, `alone` makes the call without a batch.
 
+use std::iter;
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
 use crate::store::api::batch::ReadResult;
+use crate::store::pool::groups::{ClaimRequest, CompleteRequest, settled};
 use crate::store::pool::{Answers, Batchable, Pool, Poolable};
 use crate::store::{
     Claim, Claimed, Completion, Held, Record, RecordId, RecordKey, Response, Settled, Store,
@@ -17,20 +19,6 @@ pub(in crate::store) struct SharedCall<'a, C: Poolable> {
     pub pool: &'a Pool<C>,
     pub key: &'a RecordKey,
     pub deadline: Instant,
-}
-
-struct ClaimRequest {
-    key: RecordKey,
-    /// The claim without its fingerprint, which it could only borrow.
-    claim: Claim<'static>,
-    fingerprint: Option<Box<[u8]>>,
-}
-
-struct CompleteRequest {
-    key: RecordKey,
-    held: Held,
-    response: Response,
-    ttl: Duration,
 }
 
 struct RenewRequest {
@@ -49,19 +37,12 @@ impl<C: Poolable> SharedCall<'_, C> {
         claim: &Claim<'_>,
         alone: impl FnOnce() -> Result<Claimed, Error>,
     ) -> Result<Claimed, Error> {
-        let Claim { token, fingerprint, lease, keep, take_over, watch, following } = *claim;
-        let request = || ClaimRequest {
-            key: self.key.clone(),
-            claim: Claim { token, fingerprint: None, lease, keep, take_over, watch, following },
-            fingerprint: fingerprint.map(Box::from),
-        };
+        let request = || ClaimRequest::new(self.key, claim);
         let send_batch = |requests: &[&ClaimRequest], deadline| {
-            let claims = requests.iter().map(|ClaimRequest { key, claim, fingerprint }| {
-                (key, Claim { fingerprint: fingerprint.as_deref(), ..*claim })
-            });
+            let claims = requests.iter().map(|request| request.arguments());
             self.store.claim_many(&claims.collect::<Vec<_>>(), deadline)
         };
-        self.share(fingerprint.map_or(0, <[u8]>::len), request, send_batch, alone)
+        self.share(claim.fingerprint.map_or(0, <[u8]>::len), request, send_batch, alone)
     }
 
     pub fn complete(
@@ -71,16 +52,11 @@ impl<C: Poolable> SharedCall<'_, C> {
         ttl: Duration,
         alone: impl FnOnce() -> Result<Settled, Error>,
     ) -> Result<Settled, Error> {
-        let request =
-            || CompleteRequest { key: self.key.clone(), held, response: response.clone(), ttl };
-        let send_batch =
-            |requests: &[&CompleteRequest], deadline| {
-                let completions =
-                    requests.iter().map(|CompleteRequest { key, held, response, ttl }| {
-                        Completion { key, held: *held, response, ttl: *ttl }
-                    });
-                self.store.complete_many(&completions.collect::<Vec<_>>(), deadline).map(settled)
-            };
+        let request = || CompleteRequest::new(&Completion { key: self.key, held, response, ttl });
+        let send_batch = |requests: &[&CompleteRequest], deadline| {
+            let completions = requests.iter().map(|request| request.arguments());
+            self.store.complete_many(&completions.collect::<Vec<_>>(), deadline).map(settled)
+        };
         self.share(response.data().len(), request, send_batch, alone)
     }
 
@@ -134,32 +110,11 @@ impl<C: Poolable> SharedCall<'_, C> {
     }
 }
 
-/// Converts the results of a batch. Only a single call finds out why a record has not changed.
-fn settled(done: Vec<bool>) -> Vec<Option<Settled>> {
-    done.into_iter().map(|is_done| is_done.then_some(Settled::Done)).collect()
-}
-
-impl Batchable for ClaimRequest {
-    type Answer = Claimed;
-
-    fn locked_record(&self) -> Option<RecordId> {
-        Some(self.key.id())
-    }
-}
-
-impl Batchable for CompleteRequest {
-    type Answer = Settled;
-
-    fn locked_record(&self) -> Option<RecordId> {
-        Some(self.key.id())
-    }
-}
-
 impl Batchable for RenewRequest {
     type Answer = Settled;
 
-    fn locked_record(&self) -> Option<RecordId> {
-        Some(self.key.id())
+    fn locked_records(&self) -> impl Iterator<Item = RecordId> {
+        iter::once(self.key.id())
     }
 
     fn is_compatible(&self, other: &Self) -> bool {
@@ -174,7 +129,7 @@ impl Batchable for ReadRequest {
 impl Batchable for EvictRequest {
     type Answer = bool;
 
-    fn locked_record(&self) -> Option<RecordId> {
-        Some(self.0.id())
+    fn locked_records(&self) -> impl Iterator<Item = RecordId> {
+        iter::once(self.0.id())
     }
 }

@@ -10,7 +10,7 @@ const SHORT: Duration = Duration::from_millis(100);
 const LATE_SETTLEMENT: Priority = Priority::Settlement { due: NEVER };
 
 /// Makes the pool's server look as if it kept responding to other calls.
-fn keep_responding(pool: &Pool<usize>) {
+fn keep_responding<C: Poolable>(pool: &Pool<C>) {
     pool.state.lock().responded_at = from_now(Duration::from_secs(3600));
 }
 

@@ -39,8 +39,8 @@ impl Precondition for Call {
 impl Batchable for Call {
     type Answer = usize;
 
-    fn locked_record(&self) -> Option<RecordId> {
-        self.record.map(|byte| RecordId([byte; 16]))
+    fn locked_records(&self) -> impl Iterator<Item = RecordId> {
+        self.record.map(|byte| RecordId([byte; 16])).into_iter()
     }
 
     fn is_compatible(&self, other: &Self) -> bool {
