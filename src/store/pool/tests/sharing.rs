@@ -1,6 +1,7 @@
 //! Calls that share a batch.
 
 use std::sync::Mutex;
+use std::thread::ScopedJoinHandle;
 
 use super::*;
 use crate::store::RecordId;
@@ -272,7 +273,8 @@ fn member_has_a_grace_period_for_its_next_request() {
         let held = pool.get(test_deadline()).unwrap();
         thread::scope(|scope| {
             let callers = [(); 2].map(|()| scope.spawn(extends_deadline));
-            while pool.state.lock().waiters.len() < 2 && !callers.iter().any(|it| it.is_finished())
+            while pool.state.lock().waiters.len() < 2
+                && !callers.iter().any(ScopedJoinHandle::is_finished)
             {
                 thread::yield_now();
             }

@@ -76,7 +76,8 @@ impl Pool {
         }
         if turn == Turn::Slot {
             let members = Vec::from(slots.queue.clone());
-            let mut requests: Vec<_> = members.iter().map(|it| Arc::clone(&it.call)).collect();
+            let mut requests: Vec<_> =
+                members.iter().map(|member| Arc::clone(&member.call)).collect();
             requests.push(Arc::clone(&request));
             let _batch = Batch::close(&self.0, &mut slots.queue, members);
             drop(slots);
