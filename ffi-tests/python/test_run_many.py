@@ -232,7 +232,9 @@ class Cases:
 
         def counted(function: Callable[..., Any]) -> Callable[..., Any]:
             def call(*arguments: Any) -> Any:
-                steps_per_turn[-1] += 1
+                # The function's results are taken in one turn: see the next test.
+                is_result = len(arguments) == 2 and isinstance(arguments[1], str)
+                steps_per_turn[-1] += not is_result
                 return function(*arguments)
 
             return call
@@ -250,6 +252,19 @@ class Cases:
                 for kind in ("misses", "hits"):
                     self.assertEqual(asyncio.run(main()), doubled(keys))
                     self.assertEqual(max(steps_per_turn), 10, kind)
+
+    def test_results_are_taken_before_another_task_can_change_them(self: Any) -> None:
+        table, keys = self.open(completed_ttl=3600), list("abcdefg")
+
+        def work(missing: list[str]) -> list[list[str]]:
+            rows = [[key] for key in missing]
+            for row in rows:
+                asyncio.get_running_loop().call_soon(row.clear)
+            return rows
+
+        with mock.patch.object(many, "KEYS_PER_TURN", 2):
+            asyncio.run(table.aio.run_many(keys, work, copy=True))
+        self.assertEqual(table.run_many(keys, never, copy=True), [[key] for key in keys])
 
     def test_task_that_is_cancelled_between_keys_neither_repeats_nor_blocks_work(self: Any) -> None:
         sleep = asyncio.sleep
@@ -277,7 +292,8 @@ class Cases:
                     stages.add(len(done))
             self.assertEqual(table.run_many(keys, work, timeout=PATIENCE), doubled(keys))
             self.assertCountEqual(done, keys)
-        self.assertEqual(stages, {1, len(keys)}, "cancellations both before and after the work")
+        # Only a table with a store pauses after the work, while it passes on the store's replies.
+        self.assertEqual(stages, {1, len(keys)} if table._durable else {1})
 
     def test_task_with_one_key_starts_no_thread(self: Any) -> None:
         table = self.open(completed_ttl=3600)
