@@ -263,6 +263,17 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         reading.cancel()
         await asyncio.wait_for(self.has_ended.wait(), PATIENCE)
 
+    async def test_replay_gives_other_tasks_a_turn(self):
+        @onceflight.dedupe(Table(completed_ttl=LONG))
+        async def numbers():
+            yield 1
+
+        for _ in range(5):
+            turns = []
+            asyncio.get_running_loop().call_soon(turns.append, 1)
+            self.assertEqual([number async for number in numbers()], [1])
+            self.assertEqual(turns, [1])
+
     async def test_cached_stream_runs_to_its_end(self):
         stream = self.chat(Table(completed_ttl=LONG))
         first = stream("tea?")
