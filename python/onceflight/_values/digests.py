@@ -29,11 +29,12 @@ class _Pickler(pickle.Pickler):
 
 def digest_of(collection: object) -> bytes | None:
     """Returns None if a part has another type than those that ``pickle`` writes by itself."""
-    hasher = sha256()
-    pickler = _Pickler(SimpleNamespace(write=hasher.update), PROTOCOL)
+    # Hashing releases the GIL, so it comes last. Another thread could otherwise change the collection halfway.
+    chunks: list[bytes] = []
+    pickler = _Pickler(SimpleNamespace(write=chunks.append), PROTOCOL)
     pickler.fast = True  # Otherwise the digest would depend on which equal parts are the same object.
     try:
         pickler.dump(collection)
     except _NotBuiltIn:
         return None
-    return hasher.digest()
+    return sha256(b"".join(chunks)).digest()
