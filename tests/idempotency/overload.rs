@@ -100,12 +100,12 @@ fn new_keys_wait_while_heartbeats_are_late() {
         first.open();
         one.flaky.wait_ended(Operation::Renew, 2);
 
-        let is_rejected = |number: usize| {
-            let key = format!("key {number}, which is new");
+        let mut was_rejected = false;
+        while !was_rejected && start.elapsed() < LEASE / 8 {
+            let key = format!("key that is new after {:?}", start.elapsed());
             let error = one.request(&key).timeout(SHORT).begin().err();
-            error.is_some_and(|error| error.to_string().contains("too slow to renew"))
-        };
-        let was_rejected = (0..).take_while(|_| start.elapsed() < LEASE / 8).any(is_rejected);
+            was_rejected = error.is_some_and(|it| it.to_string().contains("too slow to renew"));
+        }
         others.open();
         if was_rejected {
             return assert!(matches!(one.begin("key of a later caller"), Ok(Begin::Lead(_))));
