@@ -8,5 +8,6 @@ export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-target}/lint
 for package in bench examples/demo tests/fuzz tests/loom tests/shuttle; do
     manifest=$package/Cargo.toml
     cargo fmt --check --all --manifest-path "$manifest" # --all includes the adapter in tests/loom.
-    cargo clippy --locked --manifest-path "$manifest" --all-targets --all-features -- -D warnings
+    # The methods in clippy.toml are disallowed only in the modules that deny that lint.
+    cargo clippy --locked --manifest-path "$manifest" --all-targets --all-features -- -D warnings -A clippy::disallowed_methods
 done
