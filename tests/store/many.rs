@@ -29,6 +29,7 @@ suite!(
     failed_work_abandons_its_keys,
     lost_replies_repeat_no_work,
     superseded_lead_of_a_batch_is_not_stored,
+    completion_succeeds_although_the_key_is_claimed_at_once,
     batch_completion_notifies_a_remote_watcher;
     alone:
     leases_are_renewed_together,
@@ -368,6 +369,27 @@ fn lost_replies_repeat_no_work(world: &World) {
     assert_roles(&careful.run_many(&keys, responses), &keys, Role::Led);
     assert_roles(&table(world).run_many(&keys, |_| panic!("all were done")), &keys, Role::Replayed);
     assert!(keys.iter().all(|key| world.store().record(&world.key(key)).attempt == 1));
+}
+
+/// A response without a TTL frees its key, so the next lead can begin before the batch has replied.
+fn completion_succeeds_although_the_key_is_claimed_at_once(world: &World) {
+    let (leader, rival) = (world.store(), world.another());
+    for name in names(30) {
+        let (key, response, ttl) = (&world.key(&name), &response(&name), Duration::ZERO);
+        let held = leader.lead(key, &claim()).held;
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let until = soon();
+                while !matches!(rival.claim(key, &claim()), Claimed::Lead(_)) {
+                    assert!(Instant::now() < until, "the key is never free");
+                }
+            });
+            let batch = [Completion { key, held, response, ttl }];
+            if leader.0.complete_many(&batch, soon()).unwrap() != [true] {
+                assert_eq!(leader.respond(key, held, response, ttl), Settled::Done);
+            }
+        });
+    }
 }
 
 fn superseded_lead_of_a_batch_is_not_stored(world: &World) {

@@ -25,7 +25,7 @@ use crate::store::sql::many::{is_small_record, read_omitted, records};
 use crate::store::sql::rows::{self, Cells};
 use crate::store::sql::{self, SqlParam, SqlParams, ops};
 use crate::store::{
-    Claim, Claimed, Completion, Held, MysqlStatement, Record, RecordId, RecordKey, RecordState,
+    Claim, Claimed, Completion, Held, MysqlStatement, Record, RecordId, RecordKey, Token,
 };
 
 /// Selects the columns of `Find`, followed by the scope, key and ID. `claim` compares the scope and
@@ -34,9 +34,19 @@ const READ: &str = "SELECT IF({is_small}, state, NULL), epoch, attempt, taken_ov
     expires_at <= {now}, watched, coalesce(status, 0) < 0, checkpoint IS NOT NULL, IF({is_small}, checkpoint, NULL), status,
     IF({is_small}, body, NULL), scope, `key`, id FROM onceflight_records WHERE id IN {ids}";
 
-/// Omits the rows that the batch has skipped, because a lead that still owns its record would count
-/// as renewed.
-const OWNERS: &str = "SELECT token, epoch, state, attempt, id FROM onceflight_records WHERE id IN {ids} AND {is_free}";
+/// Remembers the ID, token and epoch of each record in a given state. It runs before the commit,
+/// because another claim may replace a completed record at once. It omits the rows that the batch
+/// has skipped, because a lead that still owns its record would count as renewed.
+const SAVE_OWNERS: &str =
+    "SELECT group_concat(id, token, lpad(hex(epoch), 16, '0') SEPARATOR '') INTO @onceflight_owners
+    FROM onceflight_records WHERE id IN {ids} AND {is_free} AND state = {state}";
+
+/// The length of one record's part of [`SAVE_OWNERS`].
+const OWNER_LEN: usize = size_of::<RecordId>() + size_of::<Token>() + 2 * size_of::<u64>();
+
+/// Values of the column `state`.
+const IN_PROGRESS: &str = "1";
+const COMPLETED: &str = "2";
 
 /// The columns of `Read`. A large record has no state, as in [`READ`].
 const RECORDS: &str = "SELECT id, scope, `key`, IF({is_small}, state, NULL), fingerprint, epoch, attempt, nullif(lease_until, {never}) - {now},
@@ -193,7 +203,7 @@ pub(super) fn renew(
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
     let params = |_| vec![("lease", lease.into())];
-    settle(store, leads, MysqlStatement::Renew, params, RecordState::InProgress, deadline)
+    settle(store, leads, MysqlStatement::Renew, params, IN_PROGRESS, deadline)
 }
 
 pub(super) fn complete(
@@ -222,7 +232,7 @@ fn send_completions(
             ("forgotten", false.into()),
         ]
     };
-    settle(store, &leads, MysqlStatement::Complete, params, RecordState::Completed, deadline)
+    settle(store, &leads, MysqlStatement::Complete, params, COMPLETED, deadline)
 }
 
 pub(super) fn read(
@@ -280,13 +290,13 @@ pub(super) fn evict(
 }
 
 /// Runs `statement` for each lead, in one transaction. Returns, for each lead, whether the record
-/// is now in the `goal` state and still belongs to that lead.
+/// was in the `goal` state and belonged to that lead at the commit.
 fn settle<'a>(
     store: &MysqlStore,
     leads: &[(&RecordKey, Held)],
     statement: MysqlStatement,
     params: impl Fn(usize) -> Vec<(&'static str, SqlParam<'a>)>,
-    goal: RecordState,
+    goal: &str,
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
     let mut changes = String::new();
@@ -296,16 +306,18 @@ fn settle<'a>(
         changes.push_str(&change_if_free(store, statement, params, id, leads.len()));
         changes.push(';');
     }
-    changes.pop();
     let keys: Vec<_> = leads.iter().map(|(key, _)| *key).collect();
-    let look = for_keys(OWNERS, &keys);
-    let rows = match change(store, &keys, &changes, &look, statement.has_deadline(), deadline)? {
-        BatchEnd::Committed(reply) => by_id(reply),
-        BatchEnd::Aborted { .. } => HashMap::new(),
+    changes.push_str(&for_keys(SAVE_OWNERS, &keys).replace("{state}", goal));
+    let select = "SELECT coalesce(@onceflight_owners, '')";
+    let end = change(store, &keys, &changes, select, statement.has_deadline(), deadline)?;
+    let owners: Option<Vec<u8>> = match end {
+        BatchEnd::Committed(reply) => reply.value(reply.results.len().saturating_sub(1), 0),
+        BatchEnd::Aborted { .. } => None,
     };
+    let owners: HashSet<_> = owners.iter().flat_map(|all| all.chunks(OWNER_LEN)).collect();
     let is_done = |(key, held): &(&RecordKey, Held)| {
-        let found = rows.get(&key.id()).and_then(|row| rows::owner(row, key.id()).ok());
-        found.is_some_and(|found| (found.held, found.state) == (*held, goal))
+        let epoch = format!("{:016X}", held.epoch);
+        owners.contains(&[&key.id().0, &held.token.0, epoch.as_bytes()].concat()[..])
     };
     Ok(leads.iter().map(is_done).collect())
 }
@@ -350,11 +362,13 @@ fn change(
     if keys.is_empty() || changes.len() + select.len() > store.server.max_value_size() {
         return Ok(BatchEnd::Aborted { locked: Vec::new() });
     }
+    // The server counts each `SELECT … INTO` as a changed row.
+    let assignments = changes.matches(" INTO @").count() as u64;
     let mut was_sent = false;
     store.pool.with(deadline, |connection| {
         let is_resent = mem::replace(&mut was_sent, true);
         let end = connection.change_many(&changes, select, has_deadline, deadline)?;
-        if matches!(&end, BatchEnd::Committed(reply) if is_resent || reply.changed == 0) {
+        if matches!(&end, BatchEnd::Committed(reply) if is_resent || reply.changed <= assignments) {
             durability::flush_log(connection, keys[0].id(), deadline)?;
         }
         Ok(end)
