@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import tempfile
 import unittest
+from collections.abc import Sequence
 from ctypes import byref, c_int32, c_size_t, c_uint64, c_void_p
 from typing import Any
 
@@ -39,10 +40,13 @@ class Batch:
         return api.batch_next(self.pointer, timeout_ms, self.indices, byref(count)), self.indices[: count.value]
 
     def complete(self, indices: list[int], *results: bytes) -> int:
+        return self.settle(api.batch_complete, indices, results)
+
+    def settle(self, call: Any, indices: list[int], results: Sequence[bytes], *more: int) -> int:
         count = len(indices)
         slices = (Slice * count)(*((data, len(data)) for data in results))
         statuses = (c_int32 * count)(*[201] * count)
-        return int(api.batch_complete(self.pointer, (c_size_t * count)(*indices), statuses, slices, count))
+        return int(call(self.pointer, (c_size_t * count)(*indices), statuses, slices, count, *more))
 
     def outcome(self, index: int) -> Outcome:
         lead, response = c_uint64(7), c_void_p(7)
@@ -103,6 +107,26 @@ class InMemory(unittest.TestCase):
         self.assertEqual(begin(table, b"new").status, 201)
         self.assertEqual(begin(table, b"large").code, CODES["E_NOT_KEPT"])
         self.assertEqual(begin(table, b"left out").code, CODES["E_UNKNOWN"])
+
+    def test_results_with_a_ttl_of_0_are_not_cached(self) -> None:
+        table = self.table()
+        batch = self.batch(table, b"one", b"other", b"large")
+        self.assertEqual(batch.next(), (LEAD, [0, 1, 2]))
+        code = batch.settle(api.batch_complete_for, [0, 1, 2], [b"failed", b"failed", b"much too long"], 0)
+        self.assertEqual((code, batch.next()), (CODES["E_TOO_LARGE"], (OK, [])))
+        self.assertEqual([begin(table, key).code for key in (b"one", b"other", b"large")], [LEAD] * 3)
+
+    def test_abandoned_leads_give_their_followers_a_response_and_block_their_keys(self) -> None:
+        table = self.table()
+        batch = self.batch(table, b"one", b"other", b"large")
+        self.assertEqual(batch.next(), (LEAD, [0, 1, 2]))
+        follower = self.batch(table, b"other")
+        self.assertEqual(follower.next(0), (PENDING, []))
+        code = batch.settle(api.batch_abandon_with, [0, 1, 2], [b"down", b"failed", b"much too long"])
+        self.assertEqual((code, batch.next(), follower.next()), (CODES["E_TOO_LARGE"], (OK, []), (OK, [])))
+        shared = follower.outcome(0)
+        self.assertEqual((shared.code, shared.data), (SHARED, b"failed"))
+        self.assertEqual([begin(table, key).code for key in (b"one", b"other", b"large")], [CODES["E_UNKNOWN"]] * 3)
 
     def test_freeing_a_batch_blocks_only_the_keys_that_it_returned(self) -> None:
         table = self.table()

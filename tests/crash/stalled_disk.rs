@@ -95,6 +95,9 @@ const CASES: &[(&str, Before, Call)] = &[
         let completion = Completion { key, held: *held, response: &response("paid"), ttl: LONG };
         Ok(store.complete_many(&[completion], deadline)? == [true])
     }),
+    ("release_many", Before::Led, |Subject { store, key, held, .. }, deadline| {
+        Ok(store.release_many(&[(key, *held, Release::Abandon)], deadline)? == [true])
+    }),
     ("evict_many", Before::Led, |Subject { store, key, .. }, deadline| {
         Ok(store.evict_many(&[key], deadline)? == [true])
     }),

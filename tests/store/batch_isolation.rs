@@ -147,6 +147,10 @@ fn locked_row_is_skipped(world: &World) {
     assert_eq!(store.0.evict_many(&keys.each_ref(), soon()).unwrap(), [false, true]);
     assert!(store.read(&keys[1]).is_none());
     assert_eq!(store.0.complete_many(&completions[..1], soon()).unwrap(), [false]);
+    let free = world.key("released");
+    let releases = [leads[0], (&free, store.lead(&free, &claim()).held)];
+    let releases = releases.map(|(key, held)| (key, held, CANCEL));
+    assert_eq!(store.0.release_many(&releases, soon()).unwrap(), [false, true]);
 
     // The single calls succeed afterwards.
     drop(locks);

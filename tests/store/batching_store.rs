@@ -108,13 +108,23 @@ impl Store for BatchingStore {
         self.beside(other, || self.store.complete(key, held, response, ttl, at))
     }
 
+    fn release(
+        &self,
+        key: &RecordKey,
+        held: Held,
+        release: Release,
+        at: Instant,
+    ) -> Result<Settled, Error> {
+        let other = || self.store.release(&self.key, self.stale_lead(), Release::Abandon, soon());
+        self.beside(other, || self.store.release(key, held, release, at))
+    }
+
     fn read(&self, key: &RecordKey, at: Instant) -> Result<Option<Record>, Error> {
         self.beside(|| self.store.read(&self.key, soon()), || self.store.read(key, at))
     }
 
     forward_beside_an_eviction! {
         fn checkpoint(key: &RecordKey, held: Held, data: &[u8]) -> Settled;
-        fn release(key: &RecordKey, held: Held, release: Release) -> Settled;
         fn withdraw(key: &RecordKey, token: Token) -> ();
         fn forget(key: &RecordKey) -> bool;
         fn evict(key: &RecordKey) -> bool;
@@ -124,6 +134,7 @@ impl Store for BatchingStore {
         fn claim_many(claims: &[(&RecordKey, Claim<'_>)]) -> Vec<Option<Claimed>>;
         fn renew_many(leads: &[(&RecordKey, Held)], lease: Option<Duration>) -> Vec<bool>;
         fn complete_many(completions: &[Completion<'_>]) -> Vec<bool>;
+        fn release_many(releases: &[(&RecordKey, Held, Release)]) -> Vec<bool>;
         fn read_many(keys: &[&RecordKey]) -> Vec<Option<Record>>;
         fn evict_many(keys: &[&RecordKey]) -> Vec<bool>;
         fn list(scope: &[u8], after: Option<RecordId>, max: usize) -> Vec<Record>;

@@ -45,6 +45,8 @@ mod delayed_requests;
 mod distant_servers;
 #[cfg(feature = "stores")]
 mod emptiness;
+#[cfg(feature = "stores")]
+mod failed_batches;
 #[path = "../idempotency/flaky.rs"]
 #[allow(dead_code, reason = "shared")]
 mod flaky;

@@ -84,13 +84,19 @@ fn make_single_calls(store: &Client, key: &RecordKey) {
 
 fn make_batch_calls(store: &Client, keys: &[RecordKey; 2]) {
     let response = &Response::new(200, b"done");
-    // The second round replaces the expired records of the first.
-    for ttl in [Duration::ZERO, LONG] {
+    let lead_all = || -> Vec<_> {
         let claims = keys.each_ref().map(|key| (key, claim()));
         let results = store.0.claim_many(&claims, soon()).unwrap();
         let leads = claims.iter().zip(results);
-        let leads = leads.map(|((key, claim), result)| (*key, led(claim, result.unwrap()).held));
-        let leads: Vec<_> = leads.collect();
+        leads.map(|((key, claim), result)| (*key, led(claim, result.unwrap()).held)).collect()
+    };
+    // Each later round claims the records that the previous one has left.
+    for how in [CANCEL, Release::Abandon] {
+        let releases: Vec<_> = lead_all().into_iter().map(|(key, held)| (key, held, how)).collect();
+        assert_eq!(store.0.release_many(&releases, soon()).unwrap(), [true; 2]);
+    }
+    for ttl in [Duration::ZERO, LONG] {
+        let leads = lead_all();
         assert_eq!(store.0.renew_many(&leads, Some(LONG), soon()).unwrap(), [true; 2]);
         let completions = leads.iter().map(|&(key, held)| Completion { key, held, response, ttl });
         let completions: Vec<_> = completions.collect();

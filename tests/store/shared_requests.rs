@@ -84,7 +84,12 @@ fn waiting_calls_share_requests(world: &World) {
         // MySQL's eviction needs a connection of its own. See `invalidate.rs`.
         let evictions =
             world.backend.name == "mysql" || count(&proxy, |at| assert!(store.evict(&keys[at]))).1;
-        claims && renewals && completions && reads && replays && evictions
+        let locks = new_keys(world);
+        let leads = concurrently(CALLERS, |at| store.lead(&locks[at], &claim()).held);
+        let (_, releases) = count(&proxy, |at| {
+            assert_eq!(store.release(&locks[at], leads[at], CANCEL), Settled::Done);
+        });
+        claims && renewals && completions && reads && replays && evictions && releases
     };
     assert!((0..ATTEMPTS).any(shares_requests));
 }

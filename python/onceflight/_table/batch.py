@@ -66,6 +66,25 @@ class Run:
             self.todo.throw(NotCalled)
 
 
+class _Settlement:
+    """The ``Settle`` steps of one native call. They have the same TTL, and either all or none of them abandon."""
+
+    def __init__(self, runs: list[Run]) -> None:
+        count = len(runs)
+        self.indices = (ctypes.c_size_t * count)(*(cast(int, run.index) for run in runs))
+        statuses = (ctypes.c_int32 * count)(*(run.step.status for run in runs))
+        results = (Slice * count)(*(Slice(run.step.data, len(run.step.data)) for run in runs))
+        self._arguments = self.indices, statuses, results, count
+        self._abandons: bool = runs[0].step.abandons
+        self._ttl_ms: int = runs[0].step.ttl_ms
+
+    def send(self, batch: object) -> int:
+        """Returns the first error code, or 0."""
+        if self._abandons:
+            return int(_calls.batch_abandon_with(batch, *self._arguments))
+        return int(_calls.batch_complete_for(batch, *self._arguments, self._ttl_ms))
+
+
 class Batch(Handle):
     """A native batch. Its methods take a lock, because a cancelled task may close the batch while a thread uses it."""
 
@@ -77,7 +96,7 @@ class Batch(Handle):
         self.indices = (ctypes.c_size_t * len(runs))()
         self.unstarted = ctypes.c_size_t()
         """The number of entries at the start of ``indices`` whose leads have not been passed to the function yet."""
-        self.unsaved: tuple[Any, ...] | None = None
+        self.unsaved: list[_Settlement] = []
         self._since = monotonic()
         self._has_timed_out = False
         self.core = runs[0].step.grant.core
@@ -120,22 +139,18 @@ class Batch(Handle):
 
     def stage(self, runs: list[Run]) -> None:
         """Stages the results of these runs, so that they are saved even if the caller is interrupted or cancelled."""
-        count = len(runs)
-        indices = (ctypes.c_size_t * count)(*(cast(int, run.index) for run in runs))
-        statuses = (ctypes.c_int32 * count)(*(run.step.status for run in runs))
-        results = (Slice * count)(*(Slice(run.step.data, len(run.step.data)) for run in runs))
-        self.unsaved = indices, statuses, results, count
+        groups: dict[tuple[bool, int], list[Run]] = {}
+        for run in runs:
+            groups.setdefault((run.step.abandons, run.step.ttl_ms), []).append(run)
+        self.unsaved = [_Settlement(group) for group in groups.values()]
 
-    def save(self) -> list[OnceflightError | None]:
-        """Saves the staged results, and returns the error or None for each."""
+    def save(self) -> dict[int, OnceflightError]:
+        """Saves the staged results, and returns the errors by index."""
         with self.lock:
-            unsaved, self.unsaved = self.unsaved, None
-            if unsaved is None:
-                return []
-            if not _calls.batch_complete(self._pointer, *unsaved):
-                return [None for _ in unsaved[0]]
-            codes = (self._outcome(index)[0] for index in unsaved[0])
-            return [failure(code) if code else None for code in codes]
+            unsaved, self.unsaved = self.unsaved, []
+            failed = [settlement for settlement in unsaved if settlement.send(self._pointer)]
+            codes = ((index, self._outcome(index)[0]) for settlement in failed for index in settlement.indices)
+            return {index: failure(code) for index, code in codes if code}
 
     def _outcome(self, index: int) -> tuple[int, int]:
         lead, response = ctypes.c_uint64(), ctypes.c_void_p()

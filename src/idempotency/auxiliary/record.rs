@@ -6,7 +6,14 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::idempotency::calls::Call;
 use crate::idempotency::retention::PERMANENT_TTL;
-use crate::store::{Claim, Claimed, Held, RecordKey, Response, Token};
+use crate::store::{Claim, Claimed, Completion, Held, RecordKey, Response, Token};
+
+/// A value for [`put_all`].
+pub(crate) struct Entry<'a> {
+    pub key: &'a RecordKey,
+    pub value: &'a Response,
+    pub ttl: Duration,
+}
 
 /// Stores a value for `ttl`, unless the record exists. If this process dies in between, the
 /// unfinished record lasts as long, and never awaits an operator's decision.
@@ -16,10 +23,25 @@ pub(crate) fn put(
     value: &Response,
     ttl: Duration,
 ) -> Result<(), Error> {
-    let claim = internal_claim(Token::draw()?, None, (ttl < PERMANENT_TTL).then_some(ttl));
-    let Claimed::Lead(grant) = call.claim(key, &claim)? else { return Ok(()) };
-    let held = Held { token: claim.token, epoch: grant.epoch };
-    call.complete(key, held, value, ttl).map(drop)
+    put_all(call, &[Entry { key, value, ttl }])
+}
+
+/// Like [`put`], in two round trips for all entries. An error doesn't stop the other entries.
+pub(crate) fn put_all(call: &Call<'_>, entries: &[Entry<'_>]) -> Result<(), Error> {
+    let claims = entries.iter().map(|&Entry { key, ttl, .. }| {
+        Ok((key, internal_claim(Token::draw()?, None, (ttl < PERMANENT_TTL).then_some(ttl))))
+    });
+    let claims = claims.collect::<Result<Vec<_>, Error>>()?;
+    let results = call.claim_all(&claims);
+    let mut completions = Vec::new();
+    for ((entry, (key, claim)), claimed) in entries.iter().zip(&claims).zip(&results) {
+        if let Ok(Claimed::Lead(grant)) = claimed {
+            let held = Held { token: claim.token, epoch: grant.epoch };
+            completions.push(Completion { key, held, response: entry.value, ttl: entry.ttl });
+        }
+    }
+    let completed = call.complete_all(&completions);
+    results.into_iter().map(|claimed| claimed.map(drop)).chain(completed).collect()
 }
 
 /// Returns the value that [`put`] has stored.

@@ -95,6 +95,11 @@ impl<'a> Call<'a> {
         self.forgotten.get() == Some(id)
     }
 
+    /// Returns whether the latest error took most of its request's time.
+    pub fn has_stalled(&self) -> bool {
+        self.has_stalled.get()
+    }
+
     /// Returns whether the latest request's error concerns its whole server, rather than one record.
     pub fn is_outage(&self, error: &Error) -> bool {
         error.is_unavailable() || error.kind() == ErrorKind::Store && self.has_stalled.get()

@@ -112,6 +112,13 @@ impl Call<'_> {
             .inspect(|_| self.count_release())
     }
 
+    pub fn release_many(
+        &self,
+        releases: &[(&RecordKey, Held, Release)],
+    ) -> Result<Vec<bool>, Error> {
+        self.batch(Write, |store, deadline| store.release_many(releases, deadline))
+    }
+
     pub fn withdraw(&self, key: &RecordKey, token: Token) -> Result<(), Error> {
         self.single(Write, |store, deadline| store.withdraw(key, token, deadline))
             .inspect(|()| self.count_release())

@@ -106,6 +106,14 @@ macro_rules! impl_batch_methods {
             many::complete(self, completions, deadline)
         }
 
+        fn release_many(
+            &self,
+            releases: &[(&RecordKey, Held, Release)],
+            deadline: Instant,
+        ) -> Result<Vec<bool>, Error> {
+            many::release(self, releases, deadline)
+        }
+
         fn read_many(
             &self,
             keys: &[&RecordKey],

@@ -20,12 +20,13 @@ use super::wire::MysqlReply;
 use super::{MysqlStore, durability};
 use crate::error::Error;
 use crate::store::api::batch::ReadResult;
-use crate::store::sql::claim::{ExistingRecord, column};
+use crate::store::common::rules::RecordSummary;
+use crate::store::sql::claim::{ClaimAction, ExistingRecord, column};
 use crate::store::sql::many::{is_small_record, read_omitted, records};
 use crate::store::sql::rows::{self, Cells};
 use crate::store::sql::{self, SqlParam, SqlParams, ops};
 use crate::store::{
-    Claim, Claimed, Completion, Held, MysqlStatement, Record, RecordId, RecordKey, Token,
+    Claim, Claimed, Completion, Held, MysqlStatement, Record, RecordId, RecordKey, Release, Token,
 };
 
 /// Selects the columns of `Find`, followed by the scope, key and ID. `claim` compares the scope and
@@ -34,19 +35,20 @@ const READ: &str = "SELECT IF({is_small}, state, NULL), epoch, attempt, taken_ov
     expires_at <= {now}, watched, coalesce(status, 0) < 0, checkpoint IS NOT NULL, IF({is_small}, checkpoint, NULL), status,
     IF({is_small}, body, NULL), scope, `key`, id FROM onceflight_records WHERE id IN {ids}";
 
-/// Remembers the ID, token and epoch of each record in a given state. It runs before the commit,
+/// Remembers the ID, token and epoch of each record that has reached a goal. It runs before the commit,
 /// because another claim may replace a completed record at once. It omits the rows that the batch
 /// has skipped, because a lead that still owns its record would count as renewed.
 const SAVE_OWNERS: &str =
     "SELECT group_concat(id, token, lpad(hex(epoch), 16, '0') SEPARATOR '') INTO @onceflight_owners
-    FROM onceflight_records WHERE id IN {ids} AND {is_free} AND state = {state}";
+    FROM onceflight_records WHERE id IN {ids} AND {is_free} AND {goal}";
 
 /// The length of one record's part of [`SAVE_OWNERS`].
 const OWNER_LEN: usize = size_of::<RecordId>() + size_of::<Token>() + 2 * size_of::<u64>();
 
-/// Values of the column `state`.
-const IN_PROGRESS: &str = "1";
-const COMPLETED: &str = "2";
+/// The goals of [`SAVE_OWNERS`]. An abandoned record stays in progress, and has lost its token.
+const IN_PROGRESS: &str = "state = 1";
+const COMPLETED: &str = "state = 2";
+const RELEASED: &str = "(state IN (3, 4) OR state = 1 AND token = repeat(x'00', 16))";
 
 /// The columns of `Read`. A large record has no state, as in [`READ`].
 const RECORDS: &str = "SELECT id, scope, `key`, IF({is_small}, state, NULL), fingerprint, epoch, attempt, nullif(lease_until, {never}) - {now},
@@ -149,7 +151,11 @@ fn insert_statement(claims: &[(&RecordKey, Claim<'_>)]) -> String {
     }
     insert.pop();
     insert.push(' ');
-    insert + include_str!("sql/claim_many.sql")
+    let successors = claims.iter().filter(|(_, claim)| claim.take_over);
+    let successors: Vec<_> = successors.map(|(key, _)| *key).collect();
+    let takes_over = if successors.is_empty() { "false" } else { "id IN {ids}" };
+    let takes_over = for_keys(takes_over, &successors);
+    insert + &include_str!("sql/claim_many.sql").replace("{takes_over}", &takes_over)
 }
 
 /// Reads the records of a batch of claims. If an earlier call with the same tokens was granted a
@@ -182,7 +188,10 @@ fn read_claimed(
 fn is_vacant(key: &RecordKey, claim: &Claim<'_>, row: Option<&Row>) -> bool {
     let is_replaceable = |row| {
         let Ok(found) = ExistingRecord::decode(row, key.id()) else { return false };
-        found.summary.is_expired && found.summary.held.token != claim.token && has_key(row, key)
+        let RecordSummary { held, is_expired, has_checkpoint, .. } = found.summary;
+        let is_abandoned = held.token == Token::NOBODY && !has_checkpoint;
+        let may_lead = matches!(found.decide(claim), Ok(ClaimAction::Replace { .. }));
+        (is_expired || is_abandoned) && may_lead && held.token != claim.token && has_key(row, key)
     };
     claim.following.is_none() && row.is_none_or(is_replaceable)
 }
@@ -202,8 +211,13 @@ pub(super) fn renew(
     lease: Option<Duration>,
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
-    let params = |_| vec![("lease", lease.into())];
-    settle(store, leads, MysqlStatement::Renew, params, IN_PROGRESS, deadline)
+    let renewal = |&(key, held): &(_, _)| LeadChange {
+        key,
+        held,
+        statement: MysqlStatement::Renew,
+        params: vec![("lease", lease.into())],
+    };
+    settle(store, &leads.iter().map(renewal).collect::<Vec<_>>(), IN_PROGRESS, deadline)
 }
 
 pub(super) fn complete(
@@ -221,18 +235,29 @@ fn send_completions(
     all: &[Completion<'_>],
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
-    let leads: Vec<_> = all.iter().map(|it| (it.key, it.held)).collect();
-    let params = |at: usize| {
-        let Completion { response, ttl, .. } = all[at];
-        vec![
+    let changes = all.iter().map(|&Completion { key, held, response, ttl }| {
+        let params = vec![
             ("status", response.status().into()),
             ("body", response.data().into()),
             ("ttl", ttl.into()),
             // Only a single completion reports a `forget`.
             ("forgotten", false.into()),
-        ]
-    };
-    settle(store, &leads, MysqlStatement::Complete, params, COMPLETED, deadline)
+        ];
+        LeadChange { key, held, statement: MysqlStatement::Complete, params }
+    });
+    settle(store, &changes.collect::<Vec<_>>(), COMPLETED, deadline)
+}
+
+pub(super) fn release(
+    store: &MysqlStore,
+    releases: &[(&RecordKey, Held, Release)],
+    deadline: Instant,
+) -> Result<Vec<bool>, Error> {
+    let changes = releases.iter().map(|&(key, held, release)| {
+        let (statement, params) = ops::release_statement(release);
+        LeadChange { key, held, statement, params }
+    });
+    settle(store, &changes.collect::<Vec<_>>(), RELEASED, deadline)
 }
 
 pub(super) fn read(
@@ -289,35 +314,44 @@ pub(super) fn evict(
     Ok(keys.iter().map(|key| !found.contains_key(&key.id())).collect())
 }
 
-/// Runs `statement` for each lead, in one transaction. Returns, for each lead, whether the record
-/// was in the `goal` state and belonged to that lead at the commit.
-fn settle<'a>(
-    store: &MysqlStore,
-    leads: &[(&RecordKey, Held)],
+/// A statement that changes the record of a lead.
+struct LeadChange<'a> {
+    key: &'a RecordKey,
+    held: Held,
     statement: MysqlStatement,
-    params: impl Fn(usize) -> Vec<(&'static str, SqlParam<'a>)>,
+    /// The parameters that don't identify the lead.
+    params: Vec<(&'static str, SqlParam<'a>)>,
+}
+
+/// Runs the statements in one transaction. Returns, for each lead, whether the record had reached
+/// the `goal` and belonged to that lead at the commit.
+fn settle(
+    store: &MysqlStore,
+    leads: &[LeadChange<'_>],
     goal: &str,
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
     let mut changes = String::new();
-    for (at, (key, held)) in leads.iter().enumerate() {
+    for LeadChange { key, held, statement, params } in leads {
         let id = key.id();
-        let params: &SqlParams<'_> = &[&sql::lead(&id, held)[..], &params(at)].concat();
-        changes.push_str(&change_if_free(store, statement, params, id, leads.len()));
+        let params: &SqlParams<'_> = &[&sql::lead(&id, held)[..], params].concat();
+        changes.push_str(&change_if_free(store, *statement, params, id, leads.len()));
         changes.push(';');
     }
-    let keys: Vec<_> = leads.iter().map(|(key, _)| *key).collect();
-    changes.push_str(&for_keys(SAVE_OWNERS, &keys).replace("{state}", goal));
+    let keys: Vec<_> = leads.iter().map(|lead| lead.key).collect();
+    changes.push_str(&for_keys(SAVE_OWNERS, &keys).replace("{goal}", goal));
     let select = "SELECT coalesce(@onceflight_owners, '')";
-    let end = change(store, &keys, &changes, select, statement.has_deadline(), deadline)?;
+    let has_deadline = leads.iter().any(|lead| lead.statement.has_deadline());
+    let end = change(store, &keys, &changes, select, has_deadline, deadline)?;
     let owners: Option<Vec<u8>> = match end {
         BatchEnd::Committed(reply) => reply.value(reply.results.len().saturating_sub(1), 0),
         BatchEnd::Aborted { .. } => None,
     };
     let owners: HashSet<_> = owners.iter().flat_map(|all| all.chunks(OWNER_LEN)).collect();
-    let is_done = |(key, held): &(&RecordKey, Held)| {
+    let is_done = |LeadChange { key, held, statement, .. }: &LeadChange<'_>| {
+        let token = if *statement == MysqlStatement::Abandon { Token::NOBODY } else { held.token };
         let epoch = format!("{:016X}", held.epoch);
-        owners.contains(&[&key.id().0, &held.token.0, epoch.as_bytes()].concat()[..])
+        owners.contains(&[&key.id().0, &token.0, epoch.as_bytes()].concat()[..])
     };
     Ok(leads.iter().map(is_done).collect())
 }

@@ -10,7 +10,8 @@ use crate::store::api::batch::ReadResult;
 use crate::store::pool::groups::{ClaimRequest, CompleteRequest, settled};
 use crate::store::pool::{Answers, Batchable, Pool, Poolable};
 use crate::store::{
-    Claim, Claimed, Completion, Held, Record, RecordId, RecordKey, Response, Settled, Store,
+    Claim, Claimed, Completion, Held, Record, RecordId, RecordKey, Release, Response, Settled,
+    Store,
 };
 
 /// A call of a store for one key.
@@ -25,6 +26,12 @@ struct RenewRequest {
     key: RecordKey,
     held: Held,
     lease: Option<Duration>,
+}
+
+struct ReleaseRequest {
+    key: RecordKey,
+    held: Held,
+    release: Release,
 }
 
 struct ReadRequest(RecordKey);
@@ -74,6 +81,20 @@ impl<C: Poolable> SharedCall<'_, C> {
         self.share(0, request, send_batch, alone)
     }
 
+    pub fn release(
+        &self,
+        held: Held,
+        release: Release,
+        alone: impl FnOnce() -> Result<Settled, Error>,
+    ) -> Result<Settled, Error> {
+        let request = || ReleaseRequest { key: self.key.clone(), held, release };
+        let send_batch = |requests: &[&ReleaseRequest], deadline| {
+            let all = requests.iter().map(|request| (&request.key, request.held, request.release));
+            self.store.release_many(&all.collect::<Vec<_>>(), deadline).map(settled)
+        };
+        self.share(0, request, send_batch, alone)
+    }
+
     /// `read_batch` reads the records in one round trip, and may omit some.
     pub fn read(
         &self,
@@ -119,6 +140,14 @@ impl Batchable for RenewRequest {
 
     fn is_compatible(&self, other: &Self) -> bool {
         self.lease == other.lease
+    }
+}
+
+impl Batchable for ReleaseRequest {
+    type Answer = Settled;
+
+    fn locked_records(&self) -> impl Iterator<Item = RecordId> {
+        iter::once(self.key.id())
     }
 }
 

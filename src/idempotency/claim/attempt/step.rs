@@ -30,6 +30,8 @@ pub(super) struct OpenClaim {
     pub reply: Option<Claimed>,
     /// The records that a batch has read for the hook's review, and has not found.
     pub absent: Vec<RecordKey>,
+    /// Whether a batch has found the key's leader lost, so that a takeover needs a read first.
+    pub awaits_takeover: bool,
     reservation: Reservation,
     sequence: Sequence,
     opened_at: Timestamp,
@@ -137,6 +139,7 @@ impl ClaimAttempt {
             follows: None,
             reply: None,
             absent: Vec::new(),
+            awaits_takeover: false,
             reservation,
             sequence: shared.groups.next_sequence(&self.sequence_key),
             opened_at: clock::now(),
@@ -253,12 +256,41 @@ pub(super) fn send_together(
     for (_, claim) in members.iter_mut() {
         claim.sent_at = claim.sent_at.or(call.sent_at());
     }
-    let results = members.iter().zip(results?).map(|((attempt, _), result)| {
-        // A takeover needs a read of the record, so its claim is repeated separately.
-        let reads_first = attempt.request.reads_before_takeover();
-        result.filter(|claimed| !(reads_first && matches!(claimed, Claimed::Unknown)))
+    let results = members.iter_mut().zip(results?).map(|((attempt, claim), result)| {
+        claim.awaits_takeover =
+            attempt.request.reads_before_takeover() && matches!(result, Some(Claimed::Unknown));
+        result.filter(|_| !claim.awaits_takeover)
     });
     Ok(results.collect())
+}
+
+/// Like [`send_together`], for claims that [await a takeover](OpenClaim::awaits_takeover). A key that
+/// may be blocked gets no result.
+pub(super) fn take_over_together(
+    members: &mut [(&ClaimAttempt, &mut OpenClaim)],
+    limit: Duration,
+) -> Result<Vec<Option<Claimed>>, Error> {
+    let Some((first, _)) = members.first() else { return Ok(Vec::new()) };
+    let call = first.shared.calls.start(Purpose::Claim { limit });
+    let keys: Vec<_> = members.iter().map(|(attempt, _)| &*attempt.request.key).collect();
+    let mut positions = Vec::new();
+    let mut claims = Vec::new();
+    for (at, record) in call.read_all(&keys).into_iter().enumerate() {
+        let (ClaimAttempt { request, .. }, claim) = &members[at];
+        match record {
+            Err(error) if call.is_outage(&error) => return Err(error),
+            Ok(Some(record)) if !request.is_blocked_by(&record) => {
+                positions.push(at);
+                claims.push((keys[at], claim.to_claim(request)));
+            }
+            _ => {}
+        }
+    }
+    let mut results = vec![None; members.len()];
+    for (at, result) in positions.into_iter().zip(call.claim_many(&claims)?) {
+        results[at] = result;
+    }
+    Ok(results)
 }
 
 /// Allows one caller to claim a locked record. Each such claim occupies a connection while it
