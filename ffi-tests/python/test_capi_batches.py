@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import sqlite3
 import tempfile
 import unittest
 from collections.abc import Sequence
+from contextlib import closing
 from ctypes import byref, c_int32, c_size_t, c_uint64, c_void_p
 from typing import Any
 
@@ -177,6 +179,20 @@ class OverAStore(InMemory):
         directory = tempfile.TemporaryDirectory()
         self.addCleanup(directory.cleanup)
         return f"sqlite:{directory.name}/keys.db".encode()
+
+    def test_leads_end_although_the_store_fails_to_abandon_them(self) -> None:
+        url, options, table = self.url(), api.options_new(), c_void_p()
+        self.assertEqual(api.options_set(options, b"store_timeout_ms", 2000), OK)
+        self.assertEqual(api.table_open(url, options, byref(table)), OK)
+        api.options_free(options)
+        self.addCleanup(api.table_free, table)
+        batch = self.batch(table, b"one", b"other")
+        self.assertEqual(batch.next(), (LEAD, [0, 1]))
+        leads = [batch.outcome(index).lead for index in (0, 1)]
+        with closing(sqlite3.connect(url.decode().partition(":")[2])) as other:
+            other.execute("BEGIN IMMEDIATE")
+            self.assertEqual(batch.settle(api.batch_abandon_with, [0, 1], [b"down"] * 2), CODES["E_STORE"])
+        self.assertEqual([complete(table, lead) for lead in leads], [CODES["E_STALE"]] * 2)
 
     def test_the_keys_of_a_scope_are_listed_and_dropped(self) -> None:
         url, count = self.url(), c_uint64()

@@ -3,10 +3,12 @@
 import asyncio
 import uuid
 from contextlib import closing
+from functools import partial
 from urllib.parse import urlsplit
 
 import pytest
 from counting_relay import CountingRelay
+
 from stores import PATIENCE, SERVERS, Thread
 from support import onceflight, until_waiting
 
@@ -50,18 +52,37 @@ def test_failed_batch_and_its_retry_take_few_round_trips(server, case, call):
     port = urlsplit(SERVERS[server]).port
     with closing(CountingRelay(port)) as relay:
         url = SERVERS[server].replace(f":{port}", f":{relay.port}")
-        with onceflight.Table(url, scope=uuid.uuid4().hex, store_timeout=PATIENCE, **table_options) as table:
-            table.run("opens a connection", lambda: None)
-            for _ in range(1 if case == "at_most_once" else 2):
+        open_table = partial(onceflight.Table, url, scope=uuid.uuid4().hex, store_timeout=PATIENCE, **table_options)
+        # A table that leads a key again at once also looks for remote followers in the background.
+        for _ in range(1 if case == "at_most_once" else 2):
+            with open_table() as table:
+                table.run("opens a connection", lambda: None)
                 before = relay.round_trips
                 with pytest.raises(ConnectionError):
                     CALLS[call](table, options)
                 assert relay.round_trips - before < MAX_ROUND_TRIPS
+        with open_table() as table:
             results = table.run_many(KEYS, list, return_exceptions=True, **options)
     if case == "at_most_once":
         assert {type(result) for result in results} == {onceflight.Unknown}
     else:
         assert results == KEYS
+
+
+@pytest.mark.parametrize("server", [name for name in ("Memcached",) if name in SERVERS])
+def test_store_without_batches_gets_no_more_requests_than_for_single_calls(server):
+    first = SERVERS[server].partition(",")[0]
+    port = urlsplit(first).port
+    with closing(CountingRelay(port)) as relay:
+        url = first.replace(f":{port}", f":{relay.port}")
+        with onceflight.Table(url, scope=uuid.uuid4().hex, store_timeout=PATIENCE) as table:
+            for key in KEYS:
+                with pytest.raises(ConnectionError):
+                    table.run(f"single {key}", lambda: fail(None))
+            single = relay.round_trips
+            with pytest.raises(ConnectionError):
+                table.run_many(KEYS, fail)
+            assert relay.round_trips - single < single + len(KEYS)
 
 
 @pytest.mark.parametrize("options", [{}, FINGERPRINTS], ids=["completed", "abandoned"])
@@ -77,7 +98,7 @@ def test_next_attempt_reads_the_latest_message(url, options):
         for key in KEYS[0], KEYS[-1]:
             lead = table.begin(key, **fingerprint)
             assert "it is still down" in lead.last_failure()
-            assert lead.attempt == (3 if options else 1)
+            assert lead.details().attempt == (3 if options else 1)
             lead.cancel()
 
 

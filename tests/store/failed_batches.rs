@@ -97,16 +97,18 @@ fn release_many_notifies_a_remote_watcher(world: &World) {
 
 fn claim_many_continues_only_abandoned_attempts(world: &World) {
     let store = world.store();
-    let names = ["abandoned", "at most once", "another payload", "led", "with a checkpoint"];
+    let names =
+        ["abandoned", "at most once", "another payload", "led", "with a checkpoint", "followed"];
     let keys = names.map(|name| world.key(name));
     let held = keys.each_ref().map(|key| store.lead(key, &claim()).held);
     assert_eq!(store.checkpoint(&keys[4], held[4], b"half"), Settled::Done);
-    for at in [0, 1, 2, 4] {
+    for at in [0, 1, 2, 4, 5] {
         assert_eq!(store.release(&keys[at], held[at], Release::Abandon), Settled::Done);
     }
     let mut claims = keys.each_ref().map(|key| (key, claim()));
     claims[1].1.take_over = false;
     claims[2].1.fingerprint = None;
+    claims[5].1.following = Some(held[5].epoch);
 
     let results = store.0.claim_many(&claims, soon()).unwrap();
     let Some(Claimed::Lead(grant)) = &results[0] else { panic!("{results:?}") };
@@ -120,6 +122,7 @@ fn claim_many_continues_only_abandoned_attempts(world: &World) {
         [Some(Claimed::Unknown), Some(Claimed::Mismatch), Some(Claimed::InProgress { .. })]
     );
     assert!(is_unchanged, "{results:?}");
+    assert!(matches!(&results[5], Some(Claimed::Lead(grant)) if grant.attempt == 2), "{results:?}");
     // A store may leave any key to a single call.
     let resumed = results[4].clone().unwrap_or_else(|| store.claim(&keys[4], &claims[4].1));
     assert_eq!(led(&claims[4].1, resumed).grant.checkpoint.as_deref(), Some(&b"half"[..]));

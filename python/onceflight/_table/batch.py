@@ -147,8 +147,11 @@ class Batch(Handle):
     def save(self) -> dict[int, OnceflightError]:
         """Saves the staged results, and returns the errors by index."""
         with self.lock:
-            unsaved, self.unsaved = self.unsaved, []
-            failed = [settlement for settlement in unsaved if settlement.send(self._pointer)]
+            failed = []
+            while self.unsaved:  # After an interruption, `end` sends the rest.
+                settlement = self.unsaved.pop(0)
+                if settlement.send(self._pointer):
+                    failed.append(settlement)
             codes = ((index, self._outcome(index)[0]) for settlement in failed for index in settlement.indices)
             return {index: failure(code) for index, code in codes if code}
 

@@ -23,25 +23,36 @@ pub(crate) fn put(
     value: &Response,
     ttl: Duration,
 ) -> Result<(), Error> {
-    put_all(call, &[Entry { key, value, ttl }])
+    put_all(call, &[Entry { key, value, ttl }]).into_iter().collect()
 }
 
-/// Like [`put`], in two round trips for all entries. An error doesn't stop the other entries.
-pub(crate) fn put_all(call: &Call<'_>, entries: &[Entry<'_>]) -> Result<(), Error> {
+/// Like [`put`], with batches of claims and of completions. Returns a result for each entry.
+pub(crate) fn put_all(call: &Call<'_>, entries: &[Entry<'_>]) -> Vec<Result<(), Error>> {
     let claims = entries.iter().map(|&Entry { key, ttl, .. }| {
         Ok((key, internal_claim(Token::draw()?, None, (ttl < PERMANENT_TTL).then_some(ttl))))
     });
-    let claims = claims.collect::<Result<Vec<_>, Error>>()?;
-    let results = call.claim_all(&claims);
+    let claims = match claims.collect::<Result<Vec<_>, Error>>() {
+        Ok(claims) => claims,
+        Err(error) => return vec![Err(error); entries.len()],
+    };
+    let mut results = vec![Ok(()); entries.len()];
+    let mut positions = Vec::new();
     let mut completions = Vec::new();
-    for ((entry, (key, claim)), claimed) in entries.iter().zip(&claims).zip(&results) {
-        if let Ok(Claimed::Lead(grant)) = claimed {
-            let held = Held { token: claim.token, epoch: grant.epoch };
-            completions.push(Completion { key, held, response: entry.value, ttl: entry.ttl });
+    for (at, claimed) in call.claim_all(&claims).into_iter().enumerate() {
+        let Entry { key, value, ttl } = entries[at];
+        match claimed {
+            Ok(Claimed::Lead(grant)) => {
+                let held = Held { token: claims[at].1.token, epoch: grant.epoch };
+                positions.push(at);
+                completions.push(Completion { key, held, response: value, ttl });
+            }
+            other => results[at] = other.map(drop),
         }
     }
-    let completed = call.complete_all(&completions);
-    results.into_iter().map(|claimed| claimed.map(drop)).chain(completed).collect()
+    for (at, result) in positions.into_iter().zip(call.complete_all(&completions)) {
+        results[at] = result;
+    }
+    results
 }
 
 /// Returns the value that [`put`] has stored.

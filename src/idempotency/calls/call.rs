@@ -95,9 +95,10 @@ impl<'a> Call<'a> {
         self.forgotten.get() == Some(id)
     }
 
-    /// Returns whether the latest error took most of its request's time.
-    pub fn has_stalled(&self) -> bool {
-        self.has_stalled.get()
+    /// Returns whether most of the time in which [`with_backoff`](Self::with_backoff) repeats a
+    /// request has passed.
+    pub fn is_late(&self) -> bool {
+        self.first_deadline.saturating_duration_since(Instant::now()) < self.timeout / 2
     }
 
     /// Returns whether the latest request's error concerns its whole server, rather than one record.

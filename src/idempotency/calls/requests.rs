@@ -116,7 +116,13 @@ impl Call<'_> {
         &self,
         releases: &[(&RecordKey, Held, Release)],
     ) -> Result<Vec<bool>, Error> {
-        self.batch(Write, |store, deadline| store.release_many(releases, deadline))
+        self.batch(Write, |store, deadline| store.release_many(releases, deadline)).inspect(
+            |accepted| {
+                if accepted.contains(&true) {
+                    self.count_release();
+                }
+            },
+        )
     }
 
     pub fn withdraw(&self, key: &RecordKey, token: Token) -> Result<(), Error> {

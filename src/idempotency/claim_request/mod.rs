@@ -156,6 +156,7 @@ impl ClaimRequest {
             hook,
             checkpoint: grant.checkpoint.map(Arc::from),
             failure: None,
+            stored_failure_ttl: None,
             has_timed_out: false,
             state: LeadState::granted(
                 self.lease,

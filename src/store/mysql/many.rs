@@ -151,11 +151,15 @@ fn insert_statement(claims: &[(&RecordKey, Claim<'_>)]) -> String {
     }
     insert.pop();
     insert.push(' ');
-    let successors = claims.iter().filter(|(_, claim)| claim.take_over);
-    let successors: Vec<_> = successors.map(|(key, _)| *key).collect();
-    let takes_over = if successors.is_empty() { "false" } else { "id IN {ids}" };
-    let takes_over = for_keys(takes_over, &successors);
-    insert + &include_str!("sql/claim_many.sql").replace("{takes_over}", &takes_over)
+    let applies_to = |predicate: fn(&Claim<'_>) -> bool| {
+        let selected = claims.iter().filter(|(_, claim)| predicate(claim));
+        let keys: Vec<_> = selected.map(|(key, _)| *key).collect();
+        for_keys(if keys.is_empty() { "false" } else { "id IN {ids}" }, &keys)
+    };
+    let update = include_str!("sql/claim_many.sql")
+        .replace("{follows}", &applies_to(|claim| claim.following.is_some()))
+        .replace("{takes_over}", &applies_to(|claim| claim.take_over));
+    insert + &update
 }
 
 /// Reads the records of a batch of claims. If an earlier call with the same tokens was granted a
@@ -183,7 +187,7 @@ fn read_claimed(
 
 /// Returns whether the batch may grant this claim a lead, given the key's row from [`READ`].
 ///
-/// A claim that follows a lead is left to the single call, because that claim must receive the
+/// A claim that follows a lead gets only an abandoned record, because that claim must receive the
 /// lead's response even if the response has expired by the time of the insert.
 fn is_vacant(key: &RecordKey, claim: &Claim<'_>, row: Option<&Row>) -> bool {
     let is_replaceable = |row| {
@@ -191,9 +195,10 @@ fn is_vacant(key: &RecordKey, claim: &Claim<'_>, row: Option<&Row>) -> bool {
         let RecordSummary { held, is_expired, has_checkpoint, .. } = found.summary;
         let is_abandoned = held.token == Token::NOBODY && !has_checkpoint;
         let may_lead = matches!(found.decide(claim), Ok(ClaimAction::Replace { .. }));
-        (is_expired || is_abandoned) && may_lead && held.token != claim.token && has_key(row, key)
+        let is_free = is_abandoned || is_expired && claim.following.is_none();
+        is_free && may_lead && held.token != claim.token && has_key(row, key)
     };
-    claim.following.is_none() && row.is_none_or(is_replaceable)
+    row.map_or(claim.following.is_none(), is_replaceable)
 }
 
 /// Returns whether a row from [`READ`] has this scope and key.

@@ -2,13 +2,13 @@ ON DUPLICATE KEY UPDATE
     -- This clause ends the INSERT of a batch of claims. It gives a tombstone, or an expired or
     -- abandoned record, to the new lead, and leaves any other record unchanged. The epochs of the
     -- batch are generated before its rows are locked, so a record with a later epoch is left
-    -- unchanged too.
+    -- unchanged too. So is an expired record for a claim that follows a lead, and may need its response.
     --
     -- Columns are assigned in order. Setting watched to 2 tells the later assignments that this
     -- claim leads, and 3 that it also continues the previous attempt.
     watched = CASE
         WHEN epoch >= VALUES(epoch) THEN watched
-        WHEN state = 4 OR expires_at <= @onceflight_began THEN 2
+        WHEN state = 4 OR expires_at <= @onceflight_began THEN IF({follows}, watched, 2)
         WHEN {takes_over} AND state = 1 AND token = repeat(x'00', 16)
             AND fingerprint <=> VALUES(fingerprint) AND checkpoint IS NULL THEN 3
         ELSE watched END,
