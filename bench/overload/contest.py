@@ -15,12 +15,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
 
-from sqlalchemy import NullPool, create_engine, make_url
+from sqlalchemy import NullPool, create_engine
 
 from bench.overload import callers, load
 from bench.overload.callers import Call, Store
-from bench.payments.relay import Relay
 from bench.suite.proxy import Proxies
+from bench.suite.relay import Relays, server_url
 from bench.suite.rounds import Recorder
 from bench.suite.servers import Server
 from onceflight import Table
@@ -57,22 +57,27 @@ def measure(recorder: Recorder) -> None:
     create_tables()
     backend = start_backend()
     contestants: dict[tuple[str, str], Contestant] = {}
-    for (kind, name), open_caller in callers.IN_PYTHON.items():
-        store = distant_store(kind, THREAD_CONNECTIONS if name.endswith("threads") else ASYNC_CONNECTIONS)
-        contestants[kind, name] = partial(run, partial(open_caller, store), store.connections, None)
     program = recorder.workspace.built / "onceflight"
-    with tempfile.TemporaryDirectory() as directory, Proxies(Path(directory), program) as proxies:
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        Relays(recorder.workspace) as relays,
+        Proxies(Path(directory), program) as proxies,
+    ):
+        for (kind, name), open_caller in callers.IN_PYTHON.items():
+            connections = THREAD_CONNECTIONS if name.endswith("threads") else ASYNC_CONNECTIONS
+            store = distant_store(relays, kind, connections)
+            contestants[kind, name] = partial(run, partial(open_caller, store), connections, None)
         for kind in STORES:
-            store = distant_store(kind, ASYNC_CONNECTIONS)
+            store = distant_store(relays, kind, ASYNC_CONNECTIONS)
             proxy = proxies.onceflight(backend, "--store", store.table_url, *PROXY_FLAGS)
             client = partial(callers.proxy_client, proxy.port)
-            contestants[kind, "onceflight proxy"] = partial(run, client, store.connections, proxy.pid)
+            contestants[kind, "onceflight proxy"] = partial(run, client, ASYNC_CONNECTIONS, proxy.pid)
         run_all(recorder, contestants)
 
 
 def run_all(recorder: Recorder, contestants: dict[tuple[str, str], Contestant]) -> None:
     schedule = load.QUICK if recorder.workspace.quick else load.FULL
-    # A forked process would inherit the relays' sockets, and the memory of this one.
+    # A forked process would inherit the backend's socket, and the memory of this one.
     with ProcessPoolExecutor(len(contestants), multiprocessing.get_context("spawn")) as processes:
         running = {key: processes.submit(contestant, schedule) for key, contestant in contestants.items()}
     for (kind, name), finished in running.items():
@@ -92,23 +97,17 @@ def run(
     return asyncio.run(load.measure(open_caller(), connections, proxy_pid or os.getpid(), schedule))
 
 
-def server_url(kind: str) -> str:
-    return os.environ[f"ONCEFLIGHT_TEST_{kind.upper()}"]
-
-
 def create_tables() -> None:
     """Creates the tables in Postgres without a relay, behind which that would exceed the timeout."""
-    postgres = Store(server_url("postgres"), connections=1)
+    postgres = Store(str(server_url("postgres")), connections=1)
     with Table(postgres.url) as table:
         table.run("first key", callers.work)
     with create_engine(postgres.engine_url, poolclass=NullPool).begin() as connection:
         connection.execute(callers.SCHEMA)
 
 
-def distant_store(kind: str, connections: int) -> Store:
-    server = make_url(server_url(kind))
-    assert server.port is not None, "the private servers have no default ports"
-    return Store(str(server.set(port=Relay(server.port, ROUND_TRIP_SECONDS).port)), connections)
+def distant_store(relays: Relays, kind: str, connections: int) -> Store:
+    return Store(str(relays.start(server_url(kind), ROUND_TRIP_SECONDS)), connections)
 
 
 def start_backend() -> Server:

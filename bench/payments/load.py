@@ -16,10 +16,10 @@ from functools import partial
 from http.client import HTTPConnection
 from uuid import uuid4
 
-from sqlalchemy import URL, NullPool, create_engine, make_url, text
+from sqlalchemy import URL, NullPool, create_engine, text
 
-from bench.payments.relay import Relay
 from bench.payments.shops import SCHEMA, Settings
+from bench.suite.relay import Relays, server_url
 from bench.suite.rounds import Recorder
 from bench.suite.servers import Servers, free_port
 from bench.suite.workspace import ROOT
@@ -46,33 +46,29 @@ def measure(recorder: Recorder) -> None:
     os.sched_setaffinity(0, LOAD_CORES)
     contestants = {"plain shop": None} | {f"onceflight {count}": count for count in CONNECTIONS}
     for framework, database in itertools.product(FRAMEWORKS, DRIVERS):
-        with Servers() as servers:
+        with Relays(recorder.workspace) as relays, Servers() as servers:
             shops = {}
             for name, connections in contestants.items():
                 if framework == "django" and connections == CONNECTIONS[-1]:
                     continue  # Django claims on the request's own connection, and has no such option.
-                port = start(servers, framework, Settings(create_database(database), connections))
+                port = start(servers, framework, Settings(create_database(relays, database), connections))
                 take_turn(port)  # The first turn only opens the connections.
                 shops[name] = partial(take_turn, port)
             recorder.compare({f"payments-{framework}-{database}": "1/s"}, shops, n=CLIENTS)
 
 
-def create_database(kind: str) -> str:
+def create_database(relays: Relays, kind: str) -> str:
     """Creates a shop's database on a server of `scripts/servers.sh`, and returns its URL behind a relay."""
-    server = make_url(os.environ[f"ONCEFLIGHT_TEST_{kind.upper()}"]).set(drivername=DRIVERS[kind])
+    server = server_url(kind).set(drivername=DRIVERS[kind])
     shop = server.set(database=f"shop_{uuid4().hex}")
     for url, statement in (server, f"CREATE DATABASE {shop.database}"), (shop, SCHEMA):
         engine = create_engine(url, isolation_level="AUTOCOMMIT")
         with engine.connect() as connection:
             connection.execute(text(statement))
         engine.dispose()
-    assert server.port is not None, "the private servers have no default ports"
-    relay = Relay(server.port, ROUND_TRIP_SECONDS)
-    distant = shop.set(port=relay.port)
     # The relay's own overhead is part of the round trip.
-    overhead = time_of_query(distant) - time_of_query(shop) - ROUND_TRIP_SECONDS
-    relay.delay = max(0, ROUND_TRIP_SECONDS - overhead)
-    return str(distant)
+    overhead = time_of_query(relays.start(shop, ROUND_TRIP_SECONDS)) - time_of_query(shop) - ROUND_TRIP_SECONDS
+    return str(relays.start(shop, max(0, ROUND_TRIP_SECONDS - overhead)))
 
 
 def time_of_query(url: URL) -> float:

@@ -22,6 +22,8 @@ from bench.suite.workspace import LANG, ROOT, TARGET, Workspace
 COMPILERS = {"gcc": "gcc", "g++": "g++", "readelf": "binutils"}
 WRK = {"wrk": "wrk"}
 TOOLS = {"followers": COMPILERS | WRK, "native": COMPILERS, "proxy": {"nginx": "nginx-light"} | WRK}
+C_COMPILER = ["gcc", "-std=c11", "-D_GNU_SOURCE"]
+C_FLAGS = ["-O2", "-Wall", "-Wextra"]
 ASIO_HEADER = Path("/usr/include/asio.hpp")
 GO_PATH = Path("/usr/share/gocode")
 PROGRAMS = ["libonceflight.so", "onceflight", "bench", "followers"]
@@ -76,6 +78,8 @@ def run(workspace: Workspace, names: list[str], lib_dir: Path | None) -> None:
         shutil.copytree(ROOT / "python/onceflight", built / "python/onceflight", ignore=shutil.ignore_patterns("*.pyc"))
     if "followers" in names:
         execute("g++", "-std=c++20", LANG / "followers/callers.cpp", "-o", built / "callers", *native_flags(built))
+    if product_parts & {"payments", "overload"}:
+        execute(*C_COMPILER, *C_FLAGS, ROOT / "bench/suite/relay.c", "-o", built / "relay")
     if "native" in names:
         compile_native(built)
     if "footprint" in names:
@@ -90,14 +94,14 @@ def native_flags(built: Path) -> list[str]:
     if soname := re.search(r"SONAME.*\[(.+)\]", output_of("readelf", "-d", built / "libonceflight.so")):
         if not (built / soname[1]).exists():
             (built / soname[1]).symlink_to("libonceflight.so")
-    return ["-O2", "-Wall", "-Wextra", "-Iinclude", f"-L{built}", "-lonceflight", f"-Wl,-rpath,{built}", "-lpthread"]
+    return [*C_FLAGS, "-Iinclude", f"-L{built}", "-lonceflight", f"-Wl,-rpath,{built}", "-lpthread"]
 
 
 def compile_native(built: Path) -> None:
     """Compiles each C, C++ and Go program of bench/lang."""
     flags = native_flags(built)
     for source in LANG.glob("*.c"):
-        execute("gcc", "-std=c11", "-D_GNU_SOURCE", source, "-o", built / source.stem, *flags)
+        execute(*C_COMPILER, source, "-o", built / source.stem, *flags)
     for source in LANG.glob("*.cpp"):
         standard = "c++20" if source.stem == "asio" else "c++17"
         execute("g++", f"-std={standard}", source, "-o", built / source.stem, *flags)
