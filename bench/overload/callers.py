@@ -23,11 +23,8 @@ from onceflight import OnceflightError, Table
 
 TIMEOUT = 5
 """The timeout of every contestant, in seconds. It is the default `store_timeout`, which the proxy cannot change."""
-WORK_SECONDS = 0.01
-"""Without any work, a control would take its connection back before a waiting caller could."""
 LEASE = 30
 TTL = 24 * 3600
-RESULT = "done"
 SCHEMA = text("CREATE TABLE IF NOT EXISTS overload_control (key text PRIMARY KEY, result text)")
 CLAIM = text("INSERT INTO overload_control VALUES (:key) ON CONFLICT DO NOTHING")
 SAVE = text("UPDATE overload_control SET result = :result WHERE key = :key")
@@ -42,11 +39,12 @@ Call = Callable[[str], Awaitable[bool]]
 
 class Store(NamedTuple):
     url: str
-    connections: int
+    connections: int | None
+    """The size of the pool. Only a table accepts None, and then has its default size."""
 
     @property
     def table_url(self) -> str:
-        return f"{self.url}?max_connections={self.connections}"
+        return self.url if self.connections is None else f"{self.url}?max_connections={self.connections}"
 
     @property
     def engine_url(self) -> URL:
@@ -62,14 +60,17 @@ class Store(NamedTuple):
         return {"max_connections": self.connections, "timeout": TIMEOUT, "socket_timeout": TIMEOUT}
 
 
-def work() -> str:
-    time.sleep(WORK_SECONDS)
-    return RESULT
+class Work(NamedTuple):
+    seconds: float
+    result: str
 
+    def run(self) -> str:
+        time.sleep(self.seconds)
+        return self.result
 
-async def async_work() -> str:
-    await asyncio.sleep(WORK_SECONDS)
-    return RESULT
+    async def run_async(self) -> str:
+        await asyncio.sleep(self.seconds)
+        return self.result
 
 
 def on_threads(call: Callable[[str], bool]) -> Call:
@@ -78,24 +79,24 @@ def on_threads(call: Callable[[str], bool]) -> Call:
     return lambda key: asyncio.wrap_future(threads.submit(call, key))
 
 
-def table_on_threads(store: Store) -> Call:
+def table_on_threads(store: Store, work: Work) -> Call:
     table = Table(store.table_url, completed_ttl=TTL)
 
     def call(key: str) -> bool:
         try:
-            return table.run(key, work, timeout=TIMEOUT) == RESULT
+            return table.run(key, work.run, timeout=TIMEOUT) == work.result
         except OnceflightError:
             return False
 
     return on_threads(call)
 
 
-def table_on_asyncio(store: Store) -> Call:
+def table_on_asyncio(store: Store, work: Work) -> Call:
     table = Table(store.table_url, completed_ttl=TTL)
 
     async def call(key: str) -> bool:
         try:
-            return await table.aio.run(key, async_work, timeout=TIMEOUT) == RESULT
+            return await table.aio.run(key, work.run_async, timeout=TIMEOUT) == work.result
         except OnceflightError:
             return False
 
@@ -112,7 +113,7 @@ def proxy_client(port: int) -> Call:
     return call
 
 
-def postgres_on_threads(store: Store) -> Call:
+def postgres_on_threads(store: Store, work: Work) -> Call:
     engine = create_engine(store.engine_url, **store.engine_options)
 
     def write(statement: TextClause, **values: str) -> bool:
@@ -121,14 +122,14 @@ def postgres_on_threads(store: Store) -> Call:
 
     def call(key: str) -> bool:
         try:
-            return write(CLAIM, key=key) and write(SAVE, key=key, result=work())
+            return write(CLAIM, key=key) and write(SAVE, key=key, result=work.run())
         except SQLAlchemyError:
             return False
 
     return on_threads(call)
 
 
-def postgres_on_asyncio(store: Store) -> Call:
+def postgres_on_asyncio(store: Store, work: Work) -> Call:
     engine = create_async_engine(store.engine_url, **store.engine_options)
 
     async def write(statement: TextClause, **values: str) -> bool:
@@ -137,33 +138,33 @@ def postgres_on_asyncio(store: Store) -> Call:
 
     async def call(key: str) -> bool:
         try:
-            return await write(CLAIM, key=key) and await write(SAVE, key=key, result=await async_work())
+            return await write(CLAIM, key=key) and await write(SAVE, key=key, result=await work.run_async())
         except SQLAlchemyError:
             return False
 
     return call
 
 
-def redis_on_threads(store: Store) -> Call:
+def redis_on_threads(store: Store, work: Work) -> Call:
     client = redis.Redis(connection_pool=redis.BlockingConnectionPool.from_url(store.url, **store.redis_options))
 
     def call(key: str) -> bool:
         try:
-            return bool(client.set(key, "", nx=True, ex=LEASE) and client.set(key, work(), ex=TTL))
+            return bool(client.set(key, "", nx=True, ex=LEASE) and client.set(key, work.run(), ex=TTL))
         except redis.RedisError:
             return False
 
     return on_threads(call)
 
 
-def redis_on_asyncio(store: Store) -> Call:
+def redis_on_asyncio(store: Store, work: Work) -> Call:
     pool = async_redis.BlockingConnectionPool.from_url(store.url, **store.redis_options)
     client = async_redis.Redis(connection_pool=pool)
 
     async def call(key: str) -> bool:
         try:
             return bool(
-                await client.set(key, "", nx=True, ex=LEASE) and await client.set(key, await async_work(), ex=TTL)
+                await client.set(key, "", nx=True, ex=LEASE) and await client.set(key, await work.run_async(), ex=TTL)
             )
         except redis.RedisError:
             return False
@@ -172,7 +173,7 @@ def redis_on_asyncio(store: Store) -> Call:
 
 
 # Maps the kind of store and the contestant's name to the function that opens it.
-IN_PYTHON: dict[tuple[str, str], Callable[[Store], Call]] = {
+IN_PYTHON: dict[tuple[str, str], Callable[[Store, Work], Call]] = {
     ("postgres", "onceflight threads"): table_on_threads,
     ("postgres", "onceflight asyncio"): table_on_asyncio,
     ("postgres", "control threads"): postgres_on_threads,

@@ -18,7 +18,7 @@ from threading import Thread
 from sqlalchemy import NullPool, create_engine
 
 from bench.overload import callers, load
-from bench.overload.callers import Call, Store
+from bench.overload.callers import Call, Store, Work
 from bench.suite.proxy import Proxies
 from bench.suite.relay import Relays, server_url
 from bench.suite.rounds import Recorder
@@ -32,6 +32,8 @@ THREAD_CONNECTIONS = 4
 """A small pool keeps the number of waiting threads in the hundreds."""
 ASYNC_CONNECTIONS = 8
 """A table's 16 workers then get a connection within a few round trips, so async calls queue for the workers."""
+WORK = Work(seconds=0.01, result="done")
+"""Without any duration, a control would take its connection back before a waiting caller could."""
 PROXY_FLAGS = ("--wait-ms", str(1000 * callers.TIMEOUT), "--ttl", f"{callers.TTL}s")
 
 # Measures a contestant by the given schedule.
@@ -42,7 +44,7 @@ class Backend(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_POST(self) -> None:
-        callers.work()
+        WORK.run()
         self.send_response_only(200)
         self.send_header("Content-Length", "0")
         self.end_headers()
@@ -66,10 +68,10 @@ def measure(recorder: Recorder) -> None:
         for (kind, name), open_caller in callers.IN_PYTHON.items():
             connections = THREAD_CONNECTIONS if name.endswith("threads") else ASYNC_CONNECTIONS
             store = distant_store(relays, kind, connections)
-            contestants[kind, name] = partial(run, partial(open_caller, store), connections, None)
+            contestants[kind, name] = partial(run, partial(open_caller, store, WORK), connections, None)
         for kind in STORES:
             store = distant_store(relays, kind, ASYNC_CONNECTIONS)
-            proxy = proxies.onceflight(backend, "--store", store.table_url, *PROXY_FLAGS)
+            proxy = proxies.onceflight(backend, *PROXY_FLAGS, store=store.table_url)
             client = partial(callers.proxy_client, proxy.port)
             contestants[kind, "onceflight proxy"] = partial(run, client, ASYNC_CONNECTIONS, proxy.pid)
         run_all(recorder, contestants)
@@ -101,7 +103,7 @@ def create_tables() -> None:
     """Creates the tables in Postgres without a relay, behind which that would exceed the timeout."""
     postgres = Store(str(server_url("postgres")), connections=1)
     with Table(postgres.url) as table:
-        table.run("first key", callers.work)
+        table.run("first key", WORK.run)
     with create_engine(postgres.engine_url, poolclass=NullPool).begin() as connection:
         connection.execute(callers.SCHEMA)
 

@@ -97,17 +97,19 @@ async def measure_capacity(call: Call, clients: int, seconds: float) -> float:
                 return
         raise RuntimeError("the contestant cannot reach its store")
 
-    async def repeat_calls() -> float:
-        began = time.monotonic()
+    async def repeat_calls(until: float) -> int:
         count = 0
-        while time.monotonic() < began + seconds:
+        while time.monotonic() < until:
             if not await call(str(uuid4())):
                 raise RuntimeError("a call failed without an overload")
             count += 1
-        return count / (time.monotonic() - began)
+        return count
 
     await asyncio.gather(*(connect() for _ in range(clients)))
-    return sum(await asyncio.gather(*(repeat_calls() for _ in range(clients))))
+    began = time.monotonic()
+    counts = await asyncio.gather(*(repeat_calls(began + seconds) for _ in range(clients)))
+    # A sum of each client's own rate would be too high, because the first calls find an empty queue.
+    return sum(counts) / (time.monotonic() - began)
 
 
 async def measure_normal_load(call: Call, capacity: float, schedule: Schedule) -> Figure:

@@ -62,6 +62,7 @@ class Proxies(Servers):
     def __init__(self, directory: Path, program: Path) -> None:
         super().__init__()
         self._directory, self._program = directory, program
+        directory.chmod(0o755)  # nginx's workers may run as another user.
 
     def nginx(self, block: str, **values: object) -> Server:
         port = free_port()
@@ -70,11 +71,11 @@ class Proxies(Servers):
         block = block.format(port=port, directory=directory, connections=CONNECTIONS, **values)
         return self.add(nginx.start(directory, block), port)
 
-    def onceflight(self, backend: Server, *flags: str) -> Server:
+    def onceflight(self, backend: Server, *flags: str, store: str = "memory:") -> Server:
         port = free_port()
         addresses = ["--listen", f"127.0.0.1:{port}", "--backend", f"http://127.0.0.1:{backend.port}"]
-        # A short TTL keeps the stored keys from accumulating over the rounds. A later --store overrides this one.
-        command = [str(self._program), "proxy", *addresses, "--ttl", "60s", "--store", "memory:", *flags]
+        # A short TTL keeps the stored keys from accumulating over the rounds.
+        command = [str(self._program), "proxy", *addresses, "--ttl", "60s", "--store", store, *flags]
         process = subprocess.Popen(command, stdout=subprocess.DEVNULL, env=os.environ | {"RUST_LOG": "error"})
         return self.add(process, port)
 
@@ -86,16 +87,13 @@ def measure(recorder: Recorder) -> None:
     # nginx's cache and the SQLite file are in memory, so that the disk's speed is not measured.
     with tempfile.TemporaryDirectory(dir="/dev/shm") as name, Proxies(Path(name), program) as servers:
         directory = Path(name)
-        directory.chmod(0o755)  # nginx's workers may run as another user.
-        script = directory / "requests.lua"
-        script.write_text(WRK_SCRIPT, encoding="utf-8")
         backend = servers.nginx(BACKEND)
         plain = servers.nginx(PROXY, backend=backend.port, extra="")
 
         posts = {
             "nginx": plain,
             "onceflight": servers.onceflight(backend),
-            "onceflight sqlite": servers.onceflight(backend, "--store", f"sqlite:{directory}/keys.db"),
+            "onceflight sqlite": servers.onceflight(backend, store=f"sqlite:{directory}/keys.db"),
         }
         gets = {
             "nginx": plain,
@@ -104,7 +102,7 @@ def measure(recorder: Recorder) -> None:
         }
         # GET comes last, because nginx keeps deleting cache files after its rounds.
         for method, proxies in (("post", posts), ("get", gets)):
-            load = partial(apply_load, script, method.upper())
+            load = partial(apply_load, directory, method.upper())
             units = {f"proxy-{method}-rate": "1/s", f"proxy-{method}-cpu": "us"}
             contestants = {name: partial(load, proxy) for name, proxy in proxies.items()}
             recorder.compare(units, contestants, CONNECTIONS, repeats=LOADS_PER_ROUND)
@@ -114,8 +112,13 @@ def measure(recorder: Recorder) -> None:
         recorder.record_count("proxy-idle", "onceflight", clients, "bytes", memory)
 
 
-def apply_load(script: Path, method: str, proxy: Server) -> tuple[float, float]:
-    return run_wrk(proxy, "/", CONNECTIONS, LOAD_SECONDS, "-s", str(script), "--", method, str(next(RUN_NUMBERS)))
+def apply_load(
+    directory: Path, method: str, server: Server, connections: int = CONNECTIONS, seconds: int = LOAD_SECONDS
+) -> tuple[float, float]:
+    """Sends requests with new URLs or keys, and returns the figures of `run_wrk`."""
+    script = directory / "requests.lua"
+    script.write_text(WRK_SCRIPT, encoding="utf-8")
+    return run_wrk(server, "/", connections, seconds, "-s", str(script), "--", method, str(next(RUN_NUMBERS)))
 
 
 def idle_memory(proxy: Server, count: int) -> int:
