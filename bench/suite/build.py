@@ -21,12 +21,13 @@ from bench.suite.workspace import LANG, ROOT, TARGET, Workspace
 # These map each required program to its Debian package.
 COMPILERS = {"gcc": "gcc", "g++": "g++", "readelf": "binutils"}
 WRK = {"wrk": "wrk"}
-TOOLS = {"followers": COMPILERS | WRK, "native": COMPILERS, "proxy": {"nginx": "nginx-light"} | WRK}
+HTTP_TOOLS = {"nginx": "nginx-light"} | WRK
+TOOLS = {"followers": COMPILERS | WRK, "native": COMPILERS, "proxy": HTTP_TOOLS, "throughput": HTTP_TOOLS}
 C_COMPILER = ["gcc", "-std=c11", "-D_GNU_SOURCE"]
 C_FLAGS = ["-O2", "-Wall", "-Wextra"]
 ASIO_HEADER = Path("/usr/include/asio.hpp")
 GO_PATH = Path("/usr/share/gocode")
-PROGRAMS = ["libonceflight.so", "onceflight", "bench", "followers"]
+PROGRAMS = ["libonceflight.so", "onceflight", "bench", "followers", "throughput"]
 # Uncommitted changes in these paths alter the measured code.
 SOURCES = ["src", "capi", "include", "python/onceflight", "Cargo.toml", "Cargo.lock"]
 
@@ -56,9 +57,12 @@ def run(workspace: Workspace, names: list[str], lib_dir: Path | None) -> None:
     built = workspace.built
     shutil.rmtree(built, ignore_errors=True)
     built.mkdir(parents=True)
-    examples = (["bench"] if rust_parts else []) + (["followers"] if "followers" in names else [])
+    examples = (["bench"] if rust_parts else []) + [name for name in ("followers", "throughput") if name in names]
+    # All examples get the same features, so that Cargo compiles the library only once.
+    features = ["--features", "stores"] if any(part.needs_servers for part in rust_parts) else []
+    if "throughput" in names:
+        features += ["--features", "throughput"]
     for example in examples:
-        features = ["--features", "stores"] if any(part.needs_servers for part in rust_parts) else []
         crate = ["--manifest-path", "bench/Cargo.toml", "--example", example, *features]
         execute(*cargo, *crate, "--target-dir", workspace.cargo_target)
         shutil.copy(workspace.cargo_target / profile / "examples" / example, built)
@@ -71,14 +75,14 @@ def run(workspace: Workspace, names: list[str], lib_dir: Path | None) -> None:
         if lib_dir is None:
             execute(*cargo, "--package", "onceflight-c", "--no-default-features", "--features", "full")
         shutil.copy((lib_dir or TARGET / profile) / "libonceflight.so", built)
-        if product_parts & {"job", "proxy", "overload"}:
+        if product_parts & {"job", "proxy", "throughput", "overload"}:
             if lib_dir is None:
                 execute(*cargo, "--features", "cli", "--bin", "onceflight")
             shutil.copy((lib_dir or TARGET / profile) / "onceflight", built)
         shutil.copytree(ROOT / "python/onceflight", built / "python/onceflight", ignore=shutil.ignore_patterns("*.pyc"))
     if "followers" in names:
         execute("g++", "-std=c++20", LANG / "followers/callers.cpp", "-o", built / "callers", *native_flags(built))
-    if product_parts & {"payments", "overload"}:
+    if product_parts & {"payments", "throughput", "overload"}:
         execute(*C_COMPILER, *C_FLAGS, ROOT / "bench/suite/relay.c", "-o", built / "relay")
     if "native" in names:
         compile_native(built)

@@ -6,11 +6,12 @@ import signal
 import sys
 from pathlib import Path
 
-from bench.overload import contest
+from bench.overload import contest as overload
 from bench.payments import load
 from bench.suite import followers, footprint, job, languages, parts, proxy
 from bench.suite.rounds import Recorder
 from bench.suite.workspace import Workspace
+from bench.throughput import contest as throughput
 
 PARTS = {
     "followers": followers.measure,
@@ -23,7 +24,8 @@ PARTS = {
     "job": job.measure,
     "proxy": proxy.measure,
     "payments": load.measure,
-    "overload": contest.measure,
+    "throughput": throughput.measure,
+    "overload": overload.measure,
 }
 
 if __name__ == "__main__":

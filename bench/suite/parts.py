@@ -50,6 +50,7 @@ PARTS = {
     "job": Part(90, needs_servers=True),
     "proxy": Part(450, rounds=11),
     "payments": Part(1500, needs_servers=True, rounds=5),
+    "throughput": Part(840, needs_servers=True, rounds=5),
     "overload": Part(600, needs_servers=True),
     "expiry": Part(360, "eviction idle"),
 }
