@@ -24,7 +24,8 @@ from onceflight import OnceflightError, Table
 TIMEOUT = 5
 """The timeout of every contestant, in seconds. It is the default `store_timeout`, which the proxy cannot change."""
 LEASE = 30
-TTL = 24 * 3600
+TTL = 60
+"""No key is used twice, and a longer TTL would keep gigabytes of large results in Redis."""
 SCHEMA = text("CREATE TABLE IF NOT EXISTS overload_control (key text PRIMARY KEY, result text)")
 CLAIM = text("INSERT INTO overload_control VALUES (:key) ON CONFLICT DO NOTHING")
 SAVE = text("UPDATE overload_control SET result = :result WHERE key = :key")

@@ -31,8 +31,10 @@ ROUND_TRIP_SECONDS = 0.25
 THREAD_CONNECTIONS = 4
 """A small pool keeps the number of waiting threads in the hundreds."""
 ASYNC_CONNECTIONS = 8
-"""A table's 16 workers then get a connection within a few round trips, so async calls queue for the workers."""
-WORK = Work(seconds=0.01, result="done")
+"""A table makes 16 large saves at a time for async calls, so each gets a connection within a few round trips."""
+RESULT_LEN = 65 << 10
+"""Smaller saves would share requests, so the store's distance would not limit a table's capacity."""
+WORK = Work(seconds=0.01, result="x" * RESULT_LEN)
 """Without any duration, a control would take its connection back before a waiting caller could."""
 PROXY_FLAGS = ("--wait-ms", str(1000 * callers.TIMEOUT), "--ttl", f"{callers.TTL}s")
 
@@ -42,12 +44,15 @@ Contestant = Callable[[load.Schedule], list[load.Figure]]
 
 class Backend(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
+    # The body would otherwise wait until the proxy acknowledges the headers.
+    disable_nagle_algorithm = True
 
     def do_POST(self) -> None:
-        WORK.run()
+        body = WORK.run().encode()
         self.send_response_only(200)
-        self.send_header("Content-Length", "0")
+        self.send_header("Content-Length", str(len(body)))
         self.end_headers()
+        self.wfile.write(body)
 
 
 class BackendServer(ThreadingHTTPServer):
@@ -100,10 +105,14 @@ def run(
 
 
 def create_tables() -> None:
-    """Creates the tables in Postgres without a relay, behind which that would exceed the timeout."""
+    """Creates the tables in Postgres without a relay, behind which that would exceed the timeout.
+
+    Each store also gets a record, because a proxy makes fewer requests if it finds its store empty.
+    """
+    for kind in STORES:
+        with Table(str(server_url(kind)), completed_ttl=callers.TTL) as table:
+            table.run("first key", WORK.run)
     postgres = Store(str(server_url("postgres")), connections=1)
-    with Table(postgres.url) as table:
-        table.run("first key", WORK.run)
     with create_engine(postgres.engine_url, poolclass=NullPool).begin() as connection:
         connection.execute(callers.SCHEMA)
 

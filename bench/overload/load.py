@@ -14,8 +14,8 @@ from bench.suite import machine
 # The loads are percentages of the capacity. The normal load also follows each overload.
 NORMAL_LOAD = 80
 OVERLOADS = (200, 500)
-CLIENTS_PER_CONNECTION = 2
-"""This many clients keep every connection busy, and none of them waits long enough to time out."""
+CLIENTS_PER_CONNECTION = 4
+"""This many clients keep every connection busy even if their claims share requests, and none of them times out."""
 CONNECT_ATTEMPTS = 5
 """A first call can time out, because a new connection to Postgres takes about a dozen round trips."""
 SAMPLE_SECONDS = 0.25
