@@ -13,6 +13,8 @@
 //!   caller has given up.
 //! - The members have the sender's [rank](super::waiters). A heartbeat thus waits for no other
 //!   requests, and no new claims get through while saves are overdue.
+//! - A batch takes only its connection's share of all calls. One batch with nearly all callers would
+//!   return them at once, and they would then wait behind the first few, which go alone.
 //! - Calls with short timeouts have their own batches, because they would end those of others early.
 //! - A sender whose slot has no connection goes alone. Its members would have to wait for a login,
 //!   and could leave it too little time for that.
@@ -37,6 +39,10 @@ use crate::store::api::call_context::{self, GRACE_PERIOD, Precondition};
 /// Maximum number of calls in a batch. A server runs a batch on one core, so a longer queue is
 /// served sooner by several connections.
 pub(crate) const MAX_MEMBERS: usize = 256;
+
+/// A batch may have this many calls even if that is more than its connection's share, so that a few
+/// callers don't wait for connections that slow calls occupy.
+pub(super) const MIN_SHARE: usize = 32;
 
 /// Maximum number of bytes in the requests of a batch.
 const MAX_BATCH_LEN: usize = 1 << 20;
@@ -110,6 +116,7 @@ impl<C: Poolable> Pool<C> {
         }
 
         let start = clock::now();
+        let queued_calls = Arc::clone(&self.queued_calls);
         let member = Arc::new(Member::new(request(), len, deadline));
         let queued = Some(Arc::clone(&member) as Arc<dyn Any + Send + Sync>);
         let (mut state, turn) = Slots::wait_for_turn(self.state.lock(), deadline, false, queued)?;
@@ -120,7 +127,11 @@ impl<C: Poolable> Pool<C> {
             let _slot = self.reserve();
             return alone();
         } else {
-            let (waiters, mut members) = member.choose_members(state.waiters.peers(deadline));
+            // One reference is the pool's own, and the sender's slot is not suspended.
+            let share =
+                (Arc::strong_count(&queued_calls) - 1).div_ceil(state.max - state.suspended);
+            let max = share.clamp(MIN_SHARE, MAX_MEMBERS);
+            let (waiters, mut members) = member.choose_members(state.waiters.peers(deadline), max);
             let batch = Batch::close(&self.state, state.waiters.as_mut(), waiters);
             state.wake_first();
             drop(state);
@@ -186,10 +197,11 @@ impl<R: Batchable> Member<R> {
         self.grace_period < GRACE_PERIOD
     }
 
-    /// Returns the waiters that share this sender's batch, and their requests.
+    /// Returns the waiters that join this sender in a batch of at most `max` calls, and their requests.
     fn choose_members<'a>(
         &self,
         peers: impl Iterator<Item = &'a Arc<Waiter<Call>>>,
+        max: usize,
     ) -> (Vec<Arc<Waiter<Call>>>, Vec<Arc<Self>>) {
         let mut records: HashSet<_> = self.request.locked_records().collect();
         let mut len = self.len;
@@ -209,7 +221,7 @@ impl<R: Batchable> Member<R> {
             }
             is_chosen
         });
-        chosen.take(MAX_MEMBERS - 1).unzip()
+        chosen.take(max - 1).unzip()
     }
 
     /// Returns the answer from a batch that has ended, or `None` if the call has to make its own

@@ -6,6 +6,7 @@ use std::thread::ScopedJoinHandle;
 use super::*;
 use crate::store::RecordId;
 use crate::store::api::call_context::{GRACE_PERIOD, Precondition, Trace};
+use crate::store::pool::sharing::MIN_SHARE;
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -187,6 +188,16 @@ fn batch_has_a_size_limit() {
 fn long_queue_is_split() {
     let requests = requests_for(&[CALL; MAX_MEMBERS + 2]);
     assert_eq!(requests.iter().map(Vec::len).collect::<Vec<_>>(), [MAX_MEMBERS, 2]);
+}
+
+#[test]
+fn batch_takes_the_share_of_one_connection() {
+    for (calls, expected) in [(MIN_SHARE, MIN_SHARE), (4 * MIN_SHARE, 2 * MIN_SHARE)] {
+        let server = Server { pool: numbered(2), ..Server::new() };
+        let _occupied = server.pool.get(test_deadline()).unwrap();
+        server.serve(&vec![CALL; calls], &answer_all);
+        assert_eq!(server.requests.lock().unwrap()[0].len(), expected);
+    }
 }
 
 #[test]
