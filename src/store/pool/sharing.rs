@@ -2,7 +2,7 @@
 //!
 //! A call that finds a free slot makes its own request. Otherwise it waits in the queue like any
 //! other call, and leaves a copy of its request there. The call that gets the next slot becomes the
-//! *sender* of a batch, whose other *members* are the waiting calls with the same type of request.
+//! *sender* of a batch, whose other *members* are waiting calls with the same type of request.
 //! Batches thus grow with the load, and no call waits for one to fill. A call keeps its place, its
 //! priority and its deadline in the queue, so a batch can only serve it earlier.
 //!
