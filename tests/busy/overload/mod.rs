@@ -132,9 +132,11 @@ fn batches_on_postgres() {
     test(Scenario { caller: Caller::Batches, keeps_capacity: true, ..THREADS });
 }
 
+/// Saves queue until they are due, so up to a period's results are unsaved at any time. Only several
+/// periods tell that from a backlog that keeps growing.
 #[test]
 fn stale_threads_on_postgres() {
-    test(Scenario { timeout: None, connections: 8, work: 3, ..STALE });
+    test(Scenario { timeout: None, connections: 8, work: 3, periods: 7, ..STALE });
 }
 
 /// With more connections than workers, the pool doesn't slow the claims down when saves lag.
