@@ -11,9 +11,9 @@ use crate::harness::*;
 
 suite!(
     blocked_key_is_taken_over_only_by_a_recovery,
-    batch_takes_over_only_the_keys_that_are_not_blocked,
     lost_lead_with_an_endless_ttl_or_lease_is_taken_over,
-    endless_request_takes_over_a_lost_lead_without_an_expiry,
+    endless_request_takes_over_a_lost_lead_without_an_expiry;
+    alone: batch_takes_over_only_the_keys_that_are_not_blocked,
 );
 
 fn open(world: &World, builder: Builder) -> IdempotencyTable {
