@@ -85,9 +85,15 @@ impl Period {
         // first instant at which the wall clock reaches or passes the respective boundary.
         let first_at = |wall: i64| {
             let before = offset_at(wall - DAY)?;
-            let later = offset_at(wall + DAY)?;
-            let is_later = offset_at(wall - before)? != before && offset_at(wall - later)? == later;
-            Ok::<_, TzError>(wall - if is_later { later } else { before })
+            if offset_at(wall - before)? == before {
+                return Ok(wall - before);
+            }
+            // If the clock skips the boundary, it passes it at the instant of the change.
+            let mut time = wall - offset_at(wall + DAY)?;
+            while offset_at(time)? == before {
+                time += 1;
+            }
+            Ok::<_, TzError>(time)
         };
         let span = first_at(wall_clock_span.start)?..first_at(wall_clock_span.end)?;
         if now < span.end {
@@ -123,6 +129,7 @@ mod tests {
     use super::*;
 
     const BERLIN: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
+    const LONDON: &str = "GMT0BST,M3.5.0/1,M10.5.0";
     /// This zone changes its offset at midnight.
     const SANTIAGO: &str = "<-04>4<-03>,M9.1.6/24,M4.1.6/24";
 
@@ -142,6 +149,7 @@ mod tests {
             ("day", BERLIN, "03-29T00:30", "03-28T23:00", "03-29T22:00"),
             ("day", BERLIN, "10-25T12:00", "10-24T22:00", "10-25T23:00"),
             ("hour", BERLIN, "10-25T00:30", "10-25T00:00", "10-25T01:00"),
+            ("90m", LONDON, "03-29T01:10", "03-29T01:00", "03-29T02:00"),
             ("month", BERLIN, "03-31T21:00", "02-28T23:00", "03-31T22:00"),
         ] {
             let span = Period::parse(period).unwrap().around(seconds(now), &zone(name).unwrap());
@@ -152,13 +160,19 @@ mod tests {
     /// A gap or an overlap at an offset change would skip a job or run it twice.
     #[test]
     fn each_period_begins_where_the_last_one_ends() {
-        let changes =
-            [(BERLIN, "03-29"), (BERLIN, "10-25"), (SANTIAGO, "04-05"), (SANTIAGO, "09-06")];
+        let changes = [
+            (BERLIN, "03-29"),
+            (BERLIN, "10-25"),
+            (LONDON, "03-29"),
+            (LONDON, "10-25"),
+            (SANTIAGO, "04-05"),
+            (SANTIAGO, "09-06"),
+        ];
         for (name, day) in changes {
             let change = seconds(&format!("{day}T00:00"));
             let days = change - 9 * DAY..change + 9 * DAY;
             let zone = zone(name).unwrap();
-            for text in ["15m", "hour", "2h", "3h", "day", "week", "month"] {
+            for text in ["15m", "hour", "90m", "2h", "3h", "day", "week", "month"] {
                 let period = Period::parse(text).unwrap();
                 let mut last = period.around(days.start, &zone).unwrap();
                 for now in days.clone().step_by(900) {
