@@ -332,7 +332,10 @@ mod requests {
             let setup = Setup::new("redis");
             setup.other.run("a record of an old store", || page(0)).unwrap();
             let server = server(setup.table(options()));
-            drop(server.begin(&order(&server, "first", "ada")).unwrap());
+            // An abandoned lead would write a note, whose claim could take a worker's delay.
+            let first = server.begin(&order(&server, "first", "ada"));
+            let Ok(Begin::Lead(first)) = first else { panic!("the key is new") };
+            first.cancel().unwrap();
             let _claims = setup.occupy_claims(server.table());
             for key in [UUID, "order-7"] {
                 drop(lead(block_on(server.begin_async(&order(&server, key, "ada")))));
