@@ -9,10 +9,14 @@ const NEW_YORK: &str = "EST5EDT,M3.2.0,M11.1.0";
 /// Starts a job that prints its number of runs, at a local time of `zone`. The clock of the command
 /// stands still, so that a slow machine doesn't change the time between two starts.
 fn start_at(site: &Site, zone: &str, time: &str, flags: &str) -> Ended {
+    start_without_key(site, zone, time, &format!("--key {} {flags}", site.dir.display()))
+}
+
+fn start_without_key(site: &Site, zone: &str, time: &str, flags: &str) -> Ended {
     let mut command = site.command("a", FAKETIME);
     command.env("TZ", zone).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
     command.args(["-f", &format!("2031-{time}"), PROGRAM, "run"]);
-    command.arg("--key").arg(&site.dir).args(flags.split_whitespace());
+    command.args(flags.split_whitespace());
     command.args(["--", "sh", "-c", "echo >>runs; wc -l <runs"]);
     site.spawn(&mut command).end()
 }
@@ -37,6 +41,13 @@ fn key_alone_rejects_the_next_start_of_a_frequent_job() {
         assert_eq!(site.runs(), 1);
         start("05-07 10:01:00", remedy).assert_exit(0, out).assert_no_stderr();
     }
+}
+
+#[test]
+fn command_without_a_key_replays_the_result_of_an_explicit_ttl() {
+    let site = site();
+    start_without_key(&site, "UTC0", "05-07 10:00:00", "--ttl 1h").assert_exit(0, "1\n");
+    start_without_key(&site, "UTC0", "05-07 10:01:00", "").assert_exit(0, "1\n").assert_no_stderr();
 }
 
 #[test]

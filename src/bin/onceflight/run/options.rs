@@ -209,9 +209,9 @@ impl Options {
         expiry.duration_since(SystemTime::now()).unwrap_or_default()
     }
 
-    /// Returns whether neither `--ttl` nor `--once-a` says how often the job runs.
+    /// Returns whether the job has a `--key`, but neither `--ttl` nor `--once-a` says how often it runs.
     pub fn has_default_ttl(&self) -> bool {
-        self.ttl.is_none() && self.period.is_none()
+        self.key.is_some() && self.ttl.is_none() && self.period.is_none()
     }
 
     /// Returns how long an outage of the store is tolerated after a run has started.
