@@ -3,6 +3,7 @@
 import asyncio
 import threading
 import unittest
+from dataclasses import dataclass
 
 from onceflight import Lead, NothingHappened, Table, Unknown, dedupe
 
@@ -14,6 +15,19 @@ ORDERS = range(4)
 
 def declined():
     raise NothingHappened("declined")
+
+
+@dataclass(frozen=True)
+class Frozen(NothingHappened):
+    reason: str
+
+
+class WithOwnConstructor(NothingHappened):
+    def __new__(cls, *, reason):
+        return super().__new__(cls)
+
+    def __init__(self, *, reason):
+        super().__init__(reason)
 
 
 class Keys(Sqlite, unittest.TestCase):
@@ -32,6 +46,16 @@ class Keys(Sqlite, unittest.TestCase):
             with self.assertRaises(NothingHappened):
                 asyncio.run(table.aio.run("k", declines, fingerprint="card B"))
             self.assertEqual(table.run("k", lambda: "paid", fingerprint="card C"), "paid")
+
+    def test_any_subclass_releases_its_key(self):
+        for kind in Frozen, WithOwnConstructor:
+
+            def decline(kind=kind):
+                raise kind(reason="declined")
+
+            for table in self.tables():
+                self.assertRaises(kind, table.run, kind.__name__, decline)
+                self.assertEqual(table.run(kind.__name__, lambda: "paid"), "paid")
 
     def test_lead_releases_its_key(self):
         for table in self.tables():

@@ -5,6 +5,8 @@ key further out may have had an effect before it called the inner work, so for t
 
 The exception records when it has released such a key. Work that started later has raised the same object again.
 Each follower gets its own copy, because that record concerns only the keys around one caller.
+
+A subclass may be frozen, or have its own constructors, so neither step calls the subclass's methods.
 """
 
 from __future__ import annotations
@@ -24,20 +26,19 @@ def reports_no_effect(error: BaseException | None, started_at: float) -> bool:
 def consume(error: BaseException | None) -> None:
     """Records that ``error`` has released a key with ``at_most_once``."""
     if isinstance(error, NothingHappened):
-        error._released_at = monotonic()
+        object.__setattr__(error, "_released_at", monotonic())
 
 
 def unshared(error: BaseException) -> BaseException:
     """Returns a copy of a ``NothingHappened`` in its current state, or any other exception itself."""
     if not isinstance(error, NothingHappened):
         return error
-    # `copy.copy` would call `__init__` with `args`, which a subclass may not accept.
     kind = type(error)
-    clone = kind.__new__(kind, *error.args)
+    builtin = next(base for base in kind.__mro__ if base.__module__ == "builtins")
+    clone: BaseException = builtin.__new__(kind, *error.args)
     vars(clone).update(vars(error))
-    clone.args = error.args
-    clone.__cause__ = error.__cause__
-    clone.__context__ = error.__context__
+    for name in ("args", "__cause__", "__context__"):
+        object.__setattr__(clone, name, getattr(error, name))
     # These descriptors cover `__suppress_context__`, and the `__slots__` of subclasses.
     for base in kind.__mro__:
         for member in vars(base).values():
