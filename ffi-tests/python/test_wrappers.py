@@ -134,6 +134,14 @@ class Store(Sqlite, Cases, unittest.TestCase):
         suffix = b"\xffexplicit:tax\xffgeneration:" + table.run(generation, self.fail)[0].encode()
         self.assertEqual(result, b"price\0\xffargs:product=3:teacurrency=3:EURtax=5:\xffTrue" + suffix)
 
+    def test_declaration_without_a_ttl_forgets_every_spelling(self):
+        numbers = itertools.count()
+        function = in_dollars(lambda product, currency="EUR": next(numbers))
+        price, elsewhere = self.decorate(function), self.decorate(function, ttl=0)
+        self.assertEqual(price("tea", currency="EUR"), 0)
+        elsewhere.forget("tea")
+        self.assertEqual(price("tea", currency="EUR"), 1)
+
     def wait_for_ttl(self, seconds):
         table = self.table()
         table.run("timer", str, ttl=seconds)

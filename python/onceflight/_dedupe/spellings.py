@@ -55,9 +55,12 @@ class Spellings:
     def related_names(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[bytes]:
         """Returns the keys whose removal invalidates every spelling of the call."""
         plain = self._plain_name(args, kwargs)
-        if self._has_generations:
-            return [plain, self.generation_key(args, kwargs)]
-        return [plain, *(plain + suffix for suffix in self._table._spellings.copy())]
+        names = [plain]
+        if not self._has_generations:
+            names.extend(plain + suffix for suffix in self._table._spellings.copy())
+        if self._table._durable:  # Another process may declare the function with a TTL, and so with generations.
+            names.append(self.generation_key(args, kwargs))
+        return names
 
     def generation_key(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """The key is hashed, because this record outlasts the result, and the arguments may be secrets."""
