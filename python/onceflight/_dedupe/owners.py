@@ -68,9 +68,9 @@ class Owners:
             return b""
         raise TypeError(
             f"{self._title} would share its stored results among all {'subclasses' if is_class else 'instances'}, "
-            f"because key does not use its first argument. If they may share them, pass dedupe "
-            f"scope={self._stored_scope!r}, which finds the stored results. If not, include their ID in the key; work "
-            "that was done under the old keys is then done again"
+            f"because key does not use its first argument by name. If they may share them, or if key tells them apart "
+            f"anyway, pass dedupe scope={self._stored_scope!r}, which finds the stored results. If not, include their "
+            "ID in the key; work that was done under the old keys is then done again"
         )
 
 
