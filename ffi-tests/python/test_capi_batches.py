@@ -42,13 +42,13 @@ class Batch:
         return api.batch_next(self.pointer, timeout_ms, self.indices, byref(count)), self.indices[: count.value]
 
     def complete(self, indices: list[int], *results: bytes) -> int:
-        return self.settle(api.batch_complete, indices, results)
+        return api.batch_complete(*self.arguments(indices, results))
 
-    def settle(self, call: Any, indices: list[int], results: Sequence[bytes], *more: int) -> int:
+    def arguments(self, indices: list[int], results: Sequence[bytes]) -> tuple[Any, ...]:
         count = len(indices)
         slices = (Slice * count)(*((data, len(data)) for data in results))
         statuses = (c_int32 * count)(*[201] * count)
-        return int(call(self.pointer, (c_size_t * count)(*indices), statuses, slices, count, *more))
+        return self.pointer, (c_size_t * count)(*indices), statuses, slices, count
 
     def outcome(self, index: int) -> Outcome:
         lead, response = c_uint64(7), c_void_p(7)
@@ -114,7 +114,7 @@ class InMemory(unittest.TestCase):
         table = self.table()
         batch = self.batch(table, b"one", b"other", b"large")
         self.assertEqual(batch.next(), (LEAD, [0, 1, 2]))
-        code = batch.settle(api.batch_complete_for, [0, 1, 2], [b"failed", b"failed", b"much too long"], 0)
+        code = api.batch_complete_for(*batch.arguments([0, 1, 2], [b"failed", b"failed", b"much too long"]), 0)
         self.assertEqual((code, batch.next()), (CODES["E_TOO_LARGE"], (OK, [])))
         self.assertEqual([begin(table, key).code for key in (b"one", b"other", b"large")], [LEAD] * 3)
 
@@ -124,7 +124,7 @@ class InMemory(unittest.TestCase):
         self.assertEqual(batch.next(), (LEAD, [0, 1, 2]))
         follower = self.batch(table, b"other")
         self.assertEqual(follower.next(0), (PENDING, []))
-        code = batch.settle(api.batch_abandon_with, [0, 1, 2], [b"down", b"failed", b"much too long"])
+        code = api.batch_abandon_with(*batch.arguments([0, 1, 2], [b"down", b"failed", b"much too long"]))
         self.assertEqual((code, batch.next(), follower.next()), (CODES["E_TOO_LARGE"], (OK, []), (OK, [])))
         shared = follower.outcome(0)
         self.assertEqual((shared.code, shared.data), (SHARED, b"failed"))
@@ -191,7 +191,7 @@ class OverAStore(InMemory):
         leads = [batch.outcome(index).lead for index in (0, 1)]
         with closing(sqlite3.connect(url.decode().partition(":")[2])) as other:
             other.execute("BEGIN IMMEDIATE")
-            self.assertEqual(batch.settle(api.batch_abandon_with, [0, 1], [b"down"] * 2), CODES["E_STORE"])
+            self.assertEqual(api.batch_abandon_with(*batch.arguments([0, 1], [b"down"] * 2)), CODES["E_STORE"])
         self.assertEqual([complete(table, lead) for lead in leads], [CODES["E_STALE"]] * 2)
 
     def test_the_keys_of_a_scope_are_listed_and_dropped(self) -> None:
