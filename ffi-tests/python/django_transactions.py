@@ -20,6 +20,7 @@ from shop.models import Order
 
 from onceflight import InvalidArgument, NothingHappened
 from onceflight._once.records import Records
+from onceflight._once.sql import bare_text, may_write
 from onceflight.django import decide, once, unknown_outcomes
 from onceflight.django.reload import STORED_VALUES
 
@@ -103,6 +104,55 @@ class OwnTransactions(once_cases.Views):
         for step in commit_and_roll_back, transaction.atomic(commit_and_roll_back):
             self.assertEqual(self.statuses(view_with(step)), [503, 409])
             self.assertEqual(self.statuses(view_with(step), atomic=False), [503, 503])
+
+    def statuses_after_sql(self, sql):
+        def view(what):
+            with connection.cursor() as cursor:
+                cursor.execute(sql)
+            raise NothingHappened
+
+        return self.statuses(view)
+
+    def test_nothing_happened_blocks_the_key_after_a_raw_write(self):
+        insert = "INSERT INTO auth_group (name) VALUES ('{}')"
+        writes = [f"/* SELECT */ {insert}", f"-- it's traced\n{insert}"]
+        if connection.vendor == "postgresql":
+            writes += [f"WITH added AS ({insert} RETURNING id) SELECT * FROM added", f"SELECT 1; {insert}"]
+            writes += [f"DO $$ BEGIN {insert}; END $$"]
+        else:
+            writes += [insert.replace("INSERT", "REPLACE")]
+        if connection.vendor != "mysql":
+            writes += [f"WITH one AS (SELECT 1) {insert}"]
+        for number, sql in enumerate(writes):
+            with self.subTest(sql):
+                self.assertEqual(self.statuses_after_sql(sql.format(number)), [503, 409])
+
+    def test_nothing_happened_releases_the_key_after_a_raw_read(self):
+        for sql in "/* UPDATE */ SELECT 1", "WITH one AS (SELECT 'DELETE; it' AS a) SELECT * FROM one":
+            with self.subTest(sql):
+                self.assertEqual(self.statuses_after_sql(sql), [503, 503])
+
+    def test_the_query_types_of_psycopg_are_classified(self):
+        if connection.vendor != "postgresql":
+            self.skipTest("needs Postgres")
+        from django.db.backends.postgresql.psycopg_any import sql
+
+        self.assertEqual(self.statuses_after_sql(sql.SQL("SELECT 1")), [503, 503])
+        self.assertEqual(self.statuses_after_sql(sql.SQL("INSERT INTO auth_group (name) VALUES ('a')")), [503, 409])
+
+    def test_only_known_statements_count_as_reads(self):
+        for sql in (
+            "(SELECT 1) UNION (SELECT 2);",
+            "# traced\nselect 1 for update",
+            'WITH a AS (SELECT "update", replace(b, c, d) FROM t FOR NO KEY UPDATE) SELECT * FROM a FOR UPDATE',
+            "SET LOCAL lock_timeout = 1; SHOW ALL",
+            "PRAGMA foreign_keys",
+            "/* traced */ BEGIN",
+            'RELEASE SAVEPOINT "s1"',
+        ):
+            self.assertFalse(may_write(bare_text(sql)), sql)
+        for sql in "CALL pay()", "WITH a AS (SELECT 1) MERGE INTO t", "EXPLAIN ANALYZE DELETE FROM t", "/*! DO 1 */":
+            self.assertTrue(may_write(bare_text(sql)), sql)
 
     def test_the_write_of_a_decorator_does_not_block_the_key(self):
         @once

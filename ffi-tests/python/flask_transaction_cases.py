@@ -12,6 +12,7 @@ from flask_app import DATABASE, HTML, Case, Mysql, Postgres, Site, on
 from sqlalchemy import event
 from sqlalchemy.exc import OperationalError
 
+from onceflight import NothingHappened
 from onceflight._once import leases, recovery
 from onceflight._once import work as _work
 from onceflight._once.sqlalchemy import dedicated_connection, drivers, turns
@@ -53,6 +54,27 @@ class TablesInPostgres(Postgres, Case):
                 dedicated_connection.by_pool.clear()
                 self.assertEqual([response.text for response in self.twice("/pay")], ["paid", "paid"])
                 self.assertEqual(len(self.charged), 2 * count)
+
+
+class TextualSqlInPostgres(Postgres, Case):
+    def views(self, app):
+        @app.post("/sql")
+        @once
+        def run():
+            self.db.session.execute(self.db.text(self.sql)).all()
+            self.db.session.commit()
+            raise NothingHappened
+
+    def statuses(self, sql):
+        self.sql = sql
+        return [response.status_code for response in self.twice("/sql")]
+
+    def test_a_write_that_returns_rows_blocks_the_key(self):
+        sql = """WITH added AS (INSERT INTO "order" (what) VALUES ('tea')) SELECT 1"""
+        self.assertEqual((self.statuses(sql), self.orders()), ([503, 409], ["tea"]))
+
+    def test_a_query_does_not_block_the_key(self):
+        self.assertEqual(self.statuses("/* traced */ WITH one AS (SELECT 1) SELECT * FROM one"), [503, 503])
 
 
 class LateWorkers(Case):

@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import ExitStack, contextmanager
 from typing import Any, Dict, Iterator
 
+from .._once.sql import bare_text, has_changed_no_rows, may_write
 from .patches import replaced, wrapped
 
-WRITES = ("INSERT", "UPDATE", "DELETE")
 SESSIONS = "django_session"
 """Django's session table. A write to it doesn't show that the view has done its work."""
 
@@ -64,7 +64,7 @@ class WriteTracker:
         self._rollback()
 
     def _note_statement(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
-        text = sql if isinstance(sql, str) else ""  # Drivers also accept their own query types.
+        text = bare_text(_as_text(sql, context["cursor"]))
         is_first = not self.has_statements
         self.has_statements = True
         try:
@@ -77,7 +77,7 @@ class WriteTracker:
             self._savepoints[text.split()[-1]] = self.has_written
         elif text.startswith("ROLLBACK TO SAVEPOINT "):
             self._note_savepoint_rollback(text.split()[-1])
-        elif _has_changed_rows(text, context["cursor"]):
+        elif may_write(text) and SESSIONS not in text and not has_changed_no_rows(text, context["cursor"]):
             self.has_written = True
             self._has_committed_write = self._has_committed_write or self._connection.autocommit
         return result
@@ -88,8 +88,8 @@ class WriteTracker:
             self.is_request_rolled_back = True
 
 
-def _has_changed_rows(sql: str, cursor: Any) -> bool:
-    if sql.lstrip()[:6].upper() not in WRITES or SESSIONS in sql:
-        return False
-    # SQLite counts the rows of a statement with RETURNING only once they are fetched.
-    return bool(cursor.rowcount != 0 or cursor.description is not None)
+def _as_text(sql: Any, cursor: Any) -> str:
+    """Drivers also accept bytes, and psycopg accepts its own query types."""
+    if hasattr(sql, "as_string"):
+        sql = sql.as_string(cursor.cursor)
+    return sql.decode("latin-1") if isinstance(sql, bytes) else str(sql)

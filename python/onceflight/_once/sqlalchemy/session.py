@@ -29,6 +29,7 @@ from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 from sqlalchemy.sql.expression import ReleaseSavepointClause, RollbackToSavepointClause, SavepointClause
 
 from ..records import MYSQL
+from ..sql import bare_text, may_write
 from ..work import Work
 from .commit_snapshot import Namespace
 from .database import SqlalchemyDatabase, records_on
@@ -42,7 +43,7 @@ SAVEPOINTS = SavepointClause, ReleaseSavepointClause, RollbackToSavepointClause
 
 
 class Changes(IntEnum):
-    """The effect of statements. ``MAYBE`` means that textual SQL returned rows, so it may or may not have written."""
+    """The effect of statements. ``MAYBE`` stands for a textual query, which may have written through a function."""
 
     NONE, MAYBE, WRITTEN = range(3)
 
@@ -228,14 +229,12 @@ class ViewSession:
         return not self.has_deferred_commits or self._session.in_nested_transaction()
 
     def _after_execute(self, connection: Connection, cursor: Any, sql: str, values: Any, context: Any, *_: Any) -> None:
-        """Tracks writes. Textual SQL that returns rows counts only as ``MAYBE``, so the response doesn't wait for a
-        commit.
-        """
+        """Tracks writes. A textual query counts only as ``MAYBE``, so the response doesn't wait for a commit."""
         compiled = getattr(context, "compiled", None)
         if self._is_marked or _is_read(compiled, sql) or isinstance(getattr(compiled, "statement", None), SAVEPOINTS):
             return
         self._changes = max(self._changes, Changes.MAYBE)
-        if cursor.description is None or "RETURNING" in sql.upper():
+        if cursor.description is None or "RETURNING" in sql.upper() or may_write(bare_text(sql)):
             self._changes = Changes.WRITTEN
             if self._defers and is_autocommit(connection):
                 self._work.note_binding_rows()
