@@ -10,9 +10,9 @@ import django_views
 import once_cases
 from django.conf import settings
 from django.contrib import messages
-from django.contrib.auth.models import User
+from django.contrib.auth.models import Group, Permission, User
 from django.core.exceptions import ImproperlyConfigured
-from django.db import IntegrityError, connection, transaction
+from django.db import IntegrityError, connection, models, transaction
 from django.shortcuts import render
 from django.template.response import TemplateResponse
 from django.test import Client
@@ -215,6 +215,15 @@ class ErrorsAfterWrites(once_cases.Views):
         self.assertEqual(self.ttls(key=lambda request, number: request.path), [10, 10])
 
 
+class Profile(models.Model):
+    user = models.OneToOneField(User, models.CASCADE)
+    balance = models.IntegerField(default=10)
+    may_pay = models.BooleanField(default=True)
+
+    class Meta:
+        app_label = "auth"  # The tests create the tables of this app without migrations.
+
+
 def early_middleware(get_response):
     def middleware(request):
         early_middleware.prepare(request)
@@ -264,6 +273,55 @@ class UsersUnderLocks(once_cases.Views):
 
         user = self.seen_by_view(change_user)
         self.assertEqual((user.is_staff, user.last_name), (False, "spent"))
+
+    def test_a_related_object_is_reloaded_and_keeps_its_unsaved_changes(self):
+        def load_profile(request):
+            Profile.objects.create(user_id=request.user.pk)
+            request.user.profile.may_pay = False
+            profiles.append(request.user.profile)
+            Profile.objects.update(balance=0)
+
+        profiles = []
+        user = self.seen_by_view(load_profile, is_async=True)
+        with self.assertNumQueries(0):
+            self.assertIs(user.profile, profiles[0])
+            self.assertEqual((user.profile.balance, user.profile.may_pay, user.profile.user), (0, False, user))
+
+    def test_a_related_object_that_was_replaced_is_loaded(self):
+        def load_profile(request):
+            Profile.objects.create(user_id=request.user.pk)
+            self.assertEqual(request.user.profile.balance, 10)
+            Profile.objects.all().delete()
+            Profile.objects.create(user_id=request.user.pk, balance=3)
+
+        user = self.seen_by_view(load_profile)
+        with self.assertNumQueries(0):
+            self.assertEqual(user.profile.balance, 3)
+
+    def test_a_related_object_that_was_deleted_is_gone(self):
+        def load_profile(request):
+            Profile.objects.create(user_id=request.user.pk)
+            self.assertEqual(request.user.profile.balance, 10)
+            Profile.objects.all().delete()
+
+        user = self.seen_by_view(load_profile)
+        with self.assertNumQueries(0):
+            self.assertFalse(hasattr(user, "profile"))
+
+    def test_a_prefetch_is_repeated_with_its_filter_and_its_nested_relations(self):
+        def log_in(request):
+            groups = User.objects.get().groups
+            kept, left, _ = (groups.create(name=name) for name in ("shop 1", "shop 2", "bank"))
+            shops = models.Prefetch("groups", Group.objects.filter(name__startswith="shop").order_by("name"))
+            request.user = User.objects.prefetch_related(shops, "groups__permissions").get()
+            groups.remove(left)
+            groups.create(name="shop 3")
+            kept.permissions.add(Permission.objects.first())
+
+        user = self.seen_by_view(log_in)
+        with self.assertNumQueries(0):
+            self.assertEqual([group.name for group in user.groups.all()], ["shop 1", "shop 3"])
+            self.assertEqual(len(user.groups.all()[0].permissions.all()), 1)
 
     def test_a_pickle_or_a_deep_copy_has_no_stored_values(self):
         def log_in(request):

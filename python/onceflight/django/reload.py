@@ -2,17 +2,19 @@
 
 A middleware may have set a field without saving it, for example to withdraw a privilege. To keep such changes, each
 user remembers the values that it was loaded or saved with. A view starts after the reload, so its own users don't.
+The same holds for the models that a user has one of, such as a profile.
 """
 
 from __future__ import annotations
 
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from copy import deepcopy
-from typing import Any, Collection, Dict, Iterator, Optional, Tuple
+from typing import Any, Collection, Dict, Iterator, Optional, Set, Tuple
 
 from django.apps import apps
-from django.db.models import Model
+from django.core.exceptions import ObjectDoesNotExist
+from django.db.models import Model, QuerySet
 from django.db.models.signals import post_init, post_save
 from django.http import HttpRequest
 from django.utils.functional import LazyObject, empty
@@ -23,6 +25,7 @@ USER_ATTRIBUTES = ("user", "_cached_user", "_acached_user")
 """The request attributes that may hold a user. The last two are the caches of ``request.user`` and ``auser``."""
 STORED_VALUES = "onceflight_stored_values"
 """The attribute of a user's ``_state`` that maps its fields to the values that its row had."""
+PREFETCHED = "_prefetched_objects_cache"
 
 _has_view_started = ContextVar("onceflight_has_view_started", default=False)
 
@@ -38,8 +41,11 @@ def track_users() -> None:
     """Covers the user model, its proxies, and any model that a custom login may use instead."""
     for model in apps.get_models():
         if hasattr(model, "is_authenticated"):
-            post_init.connect(_remember_values, sender=model)
-            post_save.connect(_remember_values, sender=model)
+            fields = model._meta.get_fields()
+            related = (field.related_model for field in fields if field.one_to_one or field.many_to_one)
+            for sender in filter(None, (model, *related)):  # A generic foreign key has no model.
+                post_init.connect(_remember_values, sender=sender)
+                post_save.connect(_remember_values, sender=sender)
 
 
 @contextmanager
@@ -62,7 +68,7 @@ def reload_users(request: HttpRequest) -> None:
     users = {id(user): user for user in candidates if isinstance(user, Model)}
     for user in users.values():
         if getattr(user._state, STORED_VALUES, None) and not user._state.adding:
-            _reload(user)
+            _reload(user, set())
 
 
 def _loaded(user: Any) -> Any:
@@ -72,13 +78,44 @@ def _loaded(user: Any) -> Any:
     return None if user is empty else user
 
 
-def _reload(user: Model) -> None:
-    stored = getattr(user._state, STORED_VALUES)
-    changes = {name: value for name, value in _values_of(user).items() if not _is_stored(stored, name, value)}
-    user.refresh_from_db()
-    _remember_values(user)
+def _reload(instance: Model, visited: Set[int]) -> None:
+    """Also reloads the relations that ``refresh_from_db`` drops, because an async view couldn't load them."""
+    visited.add(id(instance))
+    stored = getattr(instance._state, STORED_VALUES, {})
+    changes = {name: value for name, value in _values_of(instance).items() if not _is_stored(stored, name, value)}
+    related, prefetched = dict(instance._state.fields_cache), dict(getattr(instance, PREFETCHED, {}))
+    instance.refresh_from_db()
+    _remember_values(instance)
     for name, value in changes.items():
-        setattr(user, name, value)
+        setattr(instance, name, value)
+    for name, cached in related.items():
+        with suppress(ObjectDoesNotExist):
+            is_current = id(cached) in visited or cached is not None and cached._state.adding
+            # The relation may lead to another row by now, which this read leaves in the cache.
+            if is_current or getattr(instance, name, None) == cached:
+                instance._state.fields_cache[name] = cached
+                if cached is not None and not is_current:
+                    _reload(cached, visited)
+    for name, queryset in prefetched.items():
+        if isinstance(queryset, QuerySet):
+            getattr(instance, PREFETCHED)[name] = _prefetch_again(queryset, visited)
+
+
+def _prefetch_again(queryset: QuerySet, visited: Set[int]) -> QuerySet:
+    """Repeats the query with its filter. A member is reused only if it has relations that the query doesn't load."""
+    previous = {member.pk: member for member in queryset}
+    current = queryset.all()
+    for index, member in enumerate(current):
+        cached = previous.get(member.pk, member)
+        if _loaded_relations(cached) - _loaded_relations(member):
+            current._result_cache[index] = cached
+            if id(cached) not in visited:
+                _reload(cached, visited)
+    return current
+
+
+def _loaded_relations(instance: Model) -> Set[str]:
+    return {*instance._state.fields_cache, *getattr(instance, PREFETCHED, ())}
 
 
 def _is_stored(stored: Dict[str, Any], name: str, value: Any) -> bool:
