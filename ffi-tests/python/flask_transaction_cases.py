@@ -499,6 +499,23 @@ class TransactionsWithExplicitBegin(TransactionsThatBeginBeforeReading):
         event.listen(engine, "connect", lambda driver, _: setattr(driver, "isolation_level", None))
         event.listen(engine, "begin", lambda connection: connection.exec_driver_sql(self.begin))
 
+    def test_another_connection_can_write_until_the_views_first_statement(self):
+        def pay():
+            locks = [self.is_locked()]
+            with self.db.engine.begin() as other:
+                other.exec_driver_sql("INSERT INTO 'order' (what) VALUES ('pending')")
+            self.db.session.query(self.Order).all()
+            locks.append(self.is_locked())
+            self.add()
+            return str(locks)
+
+        policies = {"repeatable": {"repeatable": True, "lock": "order"}, "atomic": {"atomic": True}}
+        for name, policy in policies.items():
+            self.app.post(f"/pending/{name}/7", endpoint=f"pending {name}")(once(**policy)(pay))
+        for name in policies:
+            self.assertEqual(self.post(f"/pending/{name}/7", name).text, "[False, True]")
+        self.assertEqual(self.orders(), ["pending", "tea"] * 2)
+
     def test_a_claim_that_has_read_waits_for_the_lock(self):
         def overtake(connection, cursor, sql, *_):
             if sql.startswith("SELECT state") and self.charged == ["tea"] and not drivers.has_write_lock(connection):

@@ -29,7 +29,7 @@ class LateBegin:
     is_empty = False
     """Whether the transaction has restarted, and SQLAlchemy has sent nothing but savepoints since."""
     has_added_lock = False
-    """Whether ``lock`` has taken a write lock that the application didn't ask for."""
+    """Whether ``lock`` has taken or postponed a write lock that the application didn't ask for."""
 
     def __init__(self, connection: Connection, is_applications_savepoint: Callable[[], bool]) -> None:
         self._connection = connection
@@ -37,20 +37,33 @@ class LateBegin:
         self._begin_statements: List[str] = ["BEGIN"] if in_sqlite_transaction(connection) else []
         """The statements that began the transaction and its savepoints."""
         self._is_stopped = False
+        self._is_lock_postponed = False
 
-    def lock(self) -> None:
-        """Takes the write lock for a transaction that the application has begun."""
+    def lock(self, *, postpones: bool) -> None:
+        """Takes the write lock for a transaction that the application's engine has begun.
+
+        With ``postpones``, the lock is taken before the first statement, so that the view can use another connection
+        until then.
+        """
         self.stop_restarting()
         if not writes_to_sqlite(self._connection):
             self._restart()  # That check is a read, after which the transaction couldn't wait for the lock.
-            take_write_lock(self._connection)
+            if not postpones:
+                take_write_lock(self._connection)
             self.has_added_lock = True
+            self._is_lock_postponed = postpones
 
     def unlock(self) -> None:
         """Undoes ``lock``. The transaction must have neither writes nor savepoints."""
         self._restart()
         self.has_added_lock = False
+        self._is_lock_postponed = False
         self.is_empty = True
+
+    def before_execute(self, *_: Any) -> None:
+        if self._is_lock_postponed:
+            take_write_lock(self._connection)
+            self._is_lock_postponed = False
 
     def after_execute(self, connection: Connection, cursor: Any, sql: str, values: Any, context: Any, *_: Any) -> None:
         if self._is_stopped:
@@ -75,6 +88,7 @@ class LateBegin:
         self._is_stopped = True
         self.is_empty = False
         self.has_added_lock = False
+        self._is_lock_postponed = False
 
     def _restart(self) -> None:
         execute_raw(self._connection, "COMMIT", *self._begin_statements)

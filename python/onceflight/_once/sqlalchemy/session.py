@@ -90,6 +90,7 @@ class ViewSession:
         self.last_commit: Optional[LastCommit] = None
         self._is_marked = False
         self._has_view_returned = False
+        self._is_opening = False  # Whether ``start`` is opening a transaction that the view hasn't asked for.
 
     def start(self) -> None:
         session = self._session
@@ -101,7 +102,9 @@ class ViewSession:
             self._attach(session, None, self._connect())
         if self._deferred is not None:
             may_lock = self._work.policy.only_database
+            self._is_opening = True
             self._deferred.start(self._end_changes, may_lock=may_lock, is_shared=bool(self._database.file))
+            self._is_opening = False
 
     @property
     def is_rolled_back(self) -> bool:
@@ -222,7 +225,8 @@ class ViewSession:
         self._listen(connection, "commit", late_begin.stop_restarting)
         self._listen(connection, "rollback", late_begin.stop_restarting)
         if has_application_begun:
-            late_begin.lock()
+            self._listen(connection, "before_cursor_execute", late_begin.before_execute)
+            late_begin.lock(postpones=self._is_opening)
 
     def _is_applications_savepoint(self) -> bool:
         """`DeferredCommits` hides its own savepoints from the session's method."""
