@@ -267,6 +267,19 @@ def test_a_decoded_body_may_be_shorter_than_its_length(tmp_path, framework):
     assert shop.post(TEXT, length=len(NOTE) + 38) == ACCEPTED
 
 
+@pytest.mark.parametrize("content_type", [TEXT, UPLOAD])
+def test_a_django_view_with_a_route_key_may_read_the_input(tmp_path, content_type):
+    from onceflight.django import once
+
+    def view(request, order):
+        shop.notes.append(request.META["wsgi.input"].read(len(BODIES[content_type])))
+        return HttpResponse()
+
+    shop = DjangoShop(tmp_path, "key")
+    shop.urls.urlpatterns = [path("orders/<order>", shop.protect(once, view))]
+    assert (shop.post(content_type), shop.notes) == (ACCEPTED, [BODIES[content_type]])
+
+
 def test_a_django_middleware_may_replace_the_body(tmp_path):
     shop = DjangoShop(tmp_path, "client key")
     shop.middleware = [f"{__name__}.shorten_body"]
