@@ -211,6 +211,34 @@ class ErrorsAfterWrites(once_cases.Views):
             with self.subTest(**policy):
                 self.assertEqual(self.ttls(**policy), [once_cases.OPTIONS["keep_for"]] * 2)
 
+    def test_an_error_message_after_a_write_without_effect_repeats_no_charge(self):
+        def change_no_row():
+            Order.objects.filter(books=0).update(books=1)
+
+        def fail_to_insert():
+            with suppress(IntegrityError):
+                User.objects.create(username="ada")
+
+        def roll_back():
+            with suppress(IntegrityError), transaction.atomic():
+                User.objects.create(username="bob")
+                User.objects.create(username="ada")
+
+        def view(what):
+            self.charged.append(what)
+            step()
+            messages.error(self.request, "the payment couldn't be recorded")
+            return self.redirect("/done/")
+
+        User.objects.create(username="ada")
+        self.client.get("/form/")
+        for step in change_no_row, fail_to_insert, roll_back:
+            policy = {"atomic": False} if step is roll_back else {}
+            for path in self.serve_plain(view), self.serve(view, **policy):
+                with self.subTest(step.__name__):
+                    self.charged.clear()
+                    self.assertEqual(([self.pay(path).status for _ in range(2)], self.charged), ([302, 302], ["tea"]))
+
     def test_a_route_key_accepts_a_corrected_form_after_ten_seconds(self):
         self.assertEqual(self.ttls(key=lambda request, number: request.path), [10, 10])
 

@@ -25,7 +25,7 @@ from .late_begin import LateBegin, begin_with_lock
 from .patches import wrapped
 from .reload import reload_users
 from .users import note_view_user, unload_session_user, user_id_of
-from .writes import WriteTracker
+from .writes import Effect, WriteTracker
 
 
 class DjangoWork(Work):
@@ -97,6 +97,14 @@ class DjangoWork(Work):
         if self.policy.requires_key and self.policy.atomic is None and not self.is_non_atomic:
             self.note_binding_rows()
 
+    def _counts_as_written(self) -> bool:
+        """An error message after a write without effect may report that a charge couldn't be recorded."""
+        view = self.transaction
+        may_have_charged = self.has_error_message and not self.shows_errors and not self.policy.only_database
+        if may_have_charged and view is not None and view.has_tried_to_write and not view.is_rolled_back:
+            return True
+        return super()._counts_as_written()
+
     def _classify(self) -> Verdict:
         """Releases the key if the view never ran, whatever the status with which a decorator has rejected it."""
         has_failed_to_begin = self.transaction is not None and self.transaction.has_failed_to_begin
@@ -133,7 +141,14 @@ class ViewTransaction:
 
     @property
     def has_written(self) -> bool:
-        return self._writes.has_written
+        return self._writes.effect is Effect.WRITTEN
+
+    @property
+    def has_tried_to_write(self) -> bool:
+        """A view with ``@once`` reports a declined card by rolling back, unless it has opted out of transactions."""
+        policy = self._work.policy
+        trusts_rollback = policy.requires_key and policy.atomic is not False and not self._work.is_non_atomic
+        return self._writes.effect > Effect.NONE or self._writes.has_rolled_back_write and not trusts_rollback
 
     @property
     def has_failed_to_begin(self) -> bool:

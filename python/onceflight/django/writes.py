@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import ExitStack, contextmanager
+from enum import IntEnum
 from typing import Any, Dict, Iterator
 
 from .._once.sql import bare_text, has_changed_no_rows, may_write
@@ -12,9 +13,17 @@ SESSIONS = "django_session"
 """Django's session table. A write to it doesn't show that the view has done its work."""
 
 
+class Effect(IntEnum):
+    """The effect of statements. ``ATTEMPTED`` means that a write has failed or changed no rows."""
+
+    NONE, ATTEMPTED, WRITTEN = range(3)
+
+
 class WriteTracker:
-    has_written = False
-    """Whether the view has made a write that wasn't rolled back."""
+    effect = Effect.NONE
+    """The greatest effect that wasn't rolled back."""
+    has_rolled_back_write = False
+    """Whether a whole transaction was rolled back after a write."""
     has_statements = False
     is_request_rolled_back = False
     """Whether the block of ATOMIC_REQUESTS was rolled back."""
@@ -29,8 +38,8 @@ class WriteTracker:
         self._is_in_request_block = is_atomic_request
         # Within another transaction, the block of ATOMIC_REQUESTS is the first savepoint.
         self._is_request_a_savepoint = is_atomic_request and connection.in_atomic_block
-        self._has_committed_write = False
-        self._savepoints: Dict[str, bool] = {}  # This maps each savepoint to ``has_written`` at that point.
+        self._committed = Effect.NONE
+        self._savepoints: Dict[str, Effect] = {}  # This maps each savepoint to ``effect`` at that point.
 
     @contextmanager
     def installed(self) -> Iterator[None]:
@@ -48,17 +57,19 @@ class WriteTracker:
         self._savepoints.clear()
 
     def forget_writes(self) -> None:
-        self.has_written = False
-        self._has_committed_write = False
-        self._savepoints = dict.fromkeys(self._savepoints, False)
+        self.effect = Effect.NONE
+        self.has_rolled_back_write = False
+        self._committed = Effect.NONE
+        self._savepoints = dict.fromkeys(self._savepoints, Effect.NONE)
 
     def _note_commit(self) -> None:
         self._commit()
-        self._has_committed_write = self.has_written
+        self._committed = self.effect
         self._is_in_request_block = False
 
     def _note_rollback(self) -> None:
-        self.has_written = self._has_committed_write
+        self.has_rolled_back_write = self.has_rolled_back_write or self.effect > self._committed
+        self.effect = self._committed
         self.is_request_rolled_back = self.is_request_rolled_back or self._is_in_request_block
         self._is_in_request_block = False
         self._rollback()
@@ -67,6 +78,9 @@ class WriteTracker:
         text = bare_text(_as_text(sql, context["cursor"]))
         is_first = not self.has_statements
         self.has_statements = True
+        is_write = may_write(text) and SESSIONS not in text
+        if is_write:
+            self._note_effect(Effect.ATTEMPTED)
         try:
             result = execute(sql, params, many, context)
         except Exception:
@@ -74,16 +88,20 @@ class WriteTracker:
                 self.has_failed_to_begin = True
             raise
         if text.startswith("SAVEPOINT "):
-            self._savepoints[text.split()[-1]] = self.has_written
+            self._savepoints[text.split()[-1]] = self.effect
         elif text.startswith("ROLLBACK TO SAVEPOINT "):
             self._note_savepoint_rollback(text.split()[-1])
-        elif may_write(text) and SESSIONS not in text and not has_changed_no_rows(text, context["cursor"]):
-            self.has_written = True
-            self._has_committed_write = self._has_committed_write or self._connection.autocommit
+        elif is_write and not has_changed_no_rows(text, context["cursor"]):
+            self._note_effect(Effect.WRITTEN)
         return result
 
+    def _note_effect(self, effect: Effect) -> None:
+        self.effect = max(self.effect, effect)
+        if self._connection.autocommit:
+            self._committed = self.effect
+
     def _note_savepoint_rollback(self, savepoint: str) -> None:
-        self.has_written = self._savepoints.get(savepoint, self._has_committed_write)
+        self.effect = self._savepoints.get(savepoint, self._committed)
         if self._is_request_a_savepoint and savepoint == next(iter(self._savepoints), None):
             self.is_request_rolled_back = True
 
