@@ -37,6 +37,8 @@ struct Batching {
     loses_replies: AtomicBool,
     /// Those replies wait while a test holds this lock.
     replies: Mutex<()>,
+    /// The deadline of the latest batch of claims.
+    claim_deadline: Mutex<Option<Instant>>,
 }
 
 macro_rules! forward {
@@ -82,6 +84,7 @@ impl Store for Batching {
         claims: &[(&RecordKey, Claim<'_>)],
         deadline: Instant,
     ) -> Result<Vec<Option<Claimed>>, Error> {
+        *self.claim_deadline.lock() = Some(deadline);
         self.deliver(self.store.claim_many(claims, deadline))
     }
 
@@ -116,6 +119,7 @@ impl Setup {
             store,
             loses_replies: AtomicBool::new(false),
             replies: Mutex::new(()),
+            claim_deadline: Mutex::new(None),
         });
         Self { store, other, _servers: servers }
     }
@@ -261,6 +265,18 @@ fn each_caller_of_a_batch_gets_its_own_outcome() {
     assert!(matches!(done, Ok(StoreBegin::Replayed(response)) if response == page(1)));
     assert_eq!(running.unwrap_err().kind(), ErrorKind::Timeout);
     assert_eq!(block_on(start("done", Some("other"))).unwrap_err().kind(), ErrorKind::Mismatch);
+}
+
+/// A short pause of the store would otherwise fail the callers that have a short timeout.
+#[test]
+fn batch_may_use_the_extra_time_of_its_callers() {
+    let setup = Setup::new("redis");
+    let table = setup.table(options());
+    let _claims = setup.occupy_claims(&table);
+    let timeout = MAX_WAIT / 2;
+    let deadline = Instant::now() + timeout;
+    drop(lead(block_on(table.request("order").timeout(timeout).begin_async())));
+    assert!(*setup.store.claim_deadline.lock() > Some(deadline + Duration::from_secs(1)));
 }
 
 #[test]
