@@ -171,7 +171,7 @@ impl Driver {
                 Output::Send { to, packet }
                     if matches!(packet.body, Body::Install(_)) && self.links[&to].is_busy() => {}
                 Output::Send { to, packet } => {
-                    let frame = postcard::to_allocvec(&packet).expect("memory to write into");
+                    let frame = postcard::to_vec(&packet).expect("memory to write into");
                     self.links[&to].send(frame);
                 }
                 Output::Timer { leads } => {

@@ -63,7 +63,7 @@ pub enum Reply {
 impl Update {
     /// Returns the corresponding request for the session table.
     pub fn request(&self) -> SessionRequest<'_> {
-        let op = postcard::to_allocvec(&self.op).expect("memory to write into");
+        let op = postcard::to_vec(&self.op).expect("memory to write into");
         let digest = Fingerprint::of([self.key.as_bytes(), &op]);
         SessionRequest::new(self.client.as_bytes(), self.incarnation, self.seq)
             .ack(self.ack)
@@ -189,7 +189,7 @@ impl<S: Sessions> Machine for Store<S> {
 
     fn save(&self) -> Vec<u8> {
         let parts = (&self.values, self.sessions.save());
-        postcard::to_allocvec(&parts).expect("memory to write into")
+        postcard::to_vec(&parts).expect("memory to write into")
     }
 
     fn load(&mut self, data: &[u8]) -> Result<(), Error> {

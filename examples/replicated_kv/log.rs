@@ -169,7 +169,7 @@ impl<C> Recovered<C> {
 }
 
 fn record(content: &impl Serialize) -> Vec<u8> {
-    let payload = postcard::to_allocvec(content).expect("memory to write into");
+    let payload = postcard::to_vec(content).expect("memory to write into");
     let length = u32::try_from(payload.len()).expect("a record below 4 GiB");
     [&length.to_le_bytes(), checksum(&payload).as_bytes().as_slice(), &payload].concat()
 }

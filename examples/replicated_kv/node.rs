@@ -394,7 +394,7 @@ impl<M: Machine, D: Disk> Replica<M, D> {
         let mut bytes = 0;
         let mut fits = |position: LogPosition| {
             let command = self.commands.get(&position.index.get()).map(|it| &it.command);
-            bytes += postcard::to_allocvec(&command).map_or(0, |it| it.len());
+            bytes += postcard::to_vec(&command).map_or(0, |it| it.len());
             bytes <= MAX_PACKET_BYTES
         };
         let positions = entries.iter_with_positions().map(|(position, _)| position);

@@ -139,7 +139,7 @@ impl Sessions for FaultyTable {
             Fault::NotInSnapshot => self.fresh.clone(),
             _ => self.table.save(),
         };
-        postcard::to_allocvec(&(table, &self.latest)).expect("memory to write into")
+        postcard::to_vec(&(table, &self.latest)).expect("memory to write into")
     }
 
     fn load(&mut self, data: &[u8]) -> Result<(), Error> {
