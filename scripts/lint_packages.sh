@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs rustfmt and clippy's default lints on the packages that no suite lints: lint_packages.sh
-# This is not a step of `make test`, because the benchmarks need a newer Rust and many more dependencies.
+# This is not a step of `make test`, because the benchmarks need many more dependencies.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-target}/lint

@@ -4,7 +4,7 @@
 # The first call installs the pinned version in target/nextest, unless the PATH already has that version or a later one.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# This version builds with our oldest Rust, and from fewer crates than later ones.
+# This version builds from fewer crates than later ones.
 version=0.9.100
 prefix=$(realpath -m "${CARGO_TARGET_DIR:-target}/nextest")
 PATH=$prefix/bin:$PATH

@@ -6,7 +6,7 @@ root=$PWD
 # A script may start another one after it has changed CARGO_TARGET_DIR, so the location is exported.
 platforms=${ONCEFLIGHT_PLATFORMS:-$(realpath -m "${CARGO_TARGET_DIR:-target}/platforms")}
 export ONCEFLIGHT_PLATFORMS=$platforms
-export PATH=$root/scripts/platforms/bin:$platforms/bin:$platforms/rust/bin:$PATH
+export PATH=$root/scripts/platforms/bin:$platforms/bin:$PATH
 export ZIG_GLOBAL_CACHE_DIR=$platforms/zig-cache CARGO_INCREMENTAL=0
 unset RUSTFLAGS CARGO CARGO_BUILD_TARGET MAKEFLAGS DESTDIR LIBDIR ONCEFLIGHT_LIBRARY PYTHONPATH
 

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
 # Installs the toolchains of the platform tests into target/platforms, from conda-forge, PyPI and Debian's sources.
+# It also adds their targets to the active Rust toolchain.
 # `scripts/setup.sh platforms` installs the Debian packages that this script needs. Finished parts are not repeated.
 set -euo pipefail
 # shellcheck source=scripts/platforms/environment.sh
 . "$(dirname "$0")/environment.sh"
-rust_version=1.94.0
+rust_targets=(aarch64-unknown-linux-gnu aarch64-apple-darwin x86_64-pc-windows-{gnu,msvc} x86_64-unknown-linux-musl)
 musl_greenlet=greenlet==3.2.5
 
 command -v micromamba >/dev/null ||
@@ -19,29 +20,6 @@ conda_create() { # PREFIX ARGUMENT...
 write_program() {
     printf '#!/bin/sh\nexec %s "$@"\n' "$2" >"$platforms/bin/$1"
     chmod +x "$platforms/bin/$1"
-}
-
-install_rust() {
-    local targets=(x86_64-unknown-linux-gnu aarch64-unknown-linux-gnu aarch64-apple-darwin x86_64-pc-windows-msvc)
-    local packages=(rust rust-src "${targets[@]/#/rust-std-}")
-    conda_create "$platforms/rust" --no-deps "${packages[@]/%/=$rust_version}"
-}
-
-# conda-forge has no standard library for MinGW or musl, so this function builds it from source, without optimisation.
-install_std() { # TRIPLE
-    local libraries=$platforms/rust/lib/rustlib/$1/lib crate=$work/$1 object
-    mkdir -p "$crate" "$libraries"
-    touch "$crate/lib.rs"
-    printf '[package]\nname = "empty"\nedition = "2024"\n[lib]\npath = "lib.rs"\n[workspace]\n' >"$crate/Cargo.toml"
-    RUSTC_BOOTSTRAP=1 CARGO_PROFILE_RELEASE_OPT_LEVEL=0 "$platforms/rust/bin/cargo" build --release --target "$1" \
-        --manifest-path "$crate/Cargo.toml" --target-dir "$crate/target" -Zbuild-std=std,test,panic_unwind,panic_abort
-    rm "$crate/target/$1"/release/deps/libempty-*
-    cp "$crate/target/$1"/release/deps/*.{rlib,rmeta} "$libraries"
-    [[ $1 == *-windows-gnu ]] || return 0
-    for object in rsbegin rsend; do
-        RUSTC_BOOTSTRAP=1 rustc --target "$1" --emit=obj -o "$libraries/$object.o" \
-            "$platforms/rust/lib/rustlib/src/rust/library/rtstartup/$object.rs"
-    done
 }
 
 # Wine 8 lacks functions that pip needs with Python 3.12.
@@ -119,7 +97,7 @@ install_musl_packages() {
 
 # once FUNCTION [ARGUMENT] runs the function unless an earlier run has finished it with the same `inputs`.
 once() {
-    local stamp="$platforms/installed/$rust_version $*"
+    local stamp="$platforms/installed/$*"
     [[ ! -e $stamp || $(<"$stamp") != "${inputs-}" ]] || return 0
     rm -f "$stamp"
     echo "toolchains: $*"
@@ -136,10 +114,8 @@ write_program macos-c++ "$zig c++ -- -target aarch64-macos.11.0 -fno-sanitize=al
 write_program zig-ar "$zig ar --"
 # CMake supports an rpath on macOS only if this program reports a version that has one.
 write_program sw_vers "sh -c 'echo 11.0'"
-once install_rust
+rustup target add "${rust_targets[@]}"
 packaging/zig_tools.sh "$platforms/zig"
-once install_std x86_64-pc-windows-gnu
-once install_std x86_64-unknown-linux-musl
 once install_windows_python
 once install_boost
 once install_wine_prefix

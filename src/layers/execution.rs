@@ -274,7 +274,7 @@ impl LeadGuard {
         let trailers;
         let content = match end {
             Collected::Whole(body, last) => {
-                trailers = last.as_ref().map(fields).unwrap_or_default();
+                trailers = last.as_ref().map_or_default(fields);
                 Content::Whole { body, trailers: &trailers }
             }
             Collected::Partial(..) => Content::TooLarge,

@@ -50,7 +50,7 @@ pub(crate) fn left_until(deadline: Timestamp) -> Duration {
 /// Like [`from_now`], but returns an `Instant`. The duration is capped at a century to avoid
 /// overflow.
 pub(crate) fn instant_after(time: Duration) -> std::time::Instant {
-    const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+    const CENTURY: Duration = Duration::from_hours(100 * 365 * 24);
     std::time::Instant::now() + time.min(CENTURY)
 }
 

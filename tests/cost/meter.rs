@@ -90,11 +90,11 @@ pub struct Fold(u64);
 
 impl Hasher for Fold {
     fn write(&mut self, bytes: &[u8]) {
-        let mut words = bytes.chunks_exact(8);
-        for word in &mut words {
-            self.write_u64(u64::from_le_bytes(word.try_into().expect("eight bytes")));
+        let (words, remainder) = bytes.as_chunks();
+        for &word in words {
+            self.write_u64(u64::from_le_bytes(word));
         }
-        for &byte in words.remainder() {
+        for &byte in remainder {
             self.write_u64(u64::from(byte));
         }
     }

@@ -262,6 +262,7 @@ fn async_miss(rounds: usize) -> usize {
 fn async_follower_poll(rounds: usize) -> usize {
     struct Unscheduled;
 
+    #[expect(clippy::manual_noop_waker, reason = "a runtime's waker has a reference count")]
     impl Wake for Unscheduled {
         fn wake(self: Arc<Self>) {}
     }

@@ -19,7 +19,7 @@ on_every_store!(memory: many_records_are_listed_and_purged);
 
 const PAGE: usize = 500;
 const LED: usize = 100;
-const LONG: Duration = Duration::from_secs(24 * 3600);
+const LONG: Duration = Duration::from_hours(24);
 const SHORT_TTL: Duration = Duration::from_millis(1);
 /// If purges find nothing for longer than the grace period, all expired records are gone.
 const IDLE: Duration = grace::TIME.saturating_add(Duration::from_secs(2));

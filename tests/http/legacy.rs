@@ -18,7 +18,7 @@ use crate::support::response_with;
 use crate::unique::{KEY, by_users, order, outcome, send};
 
 const HOUR: Duration = Duration::from_secs(3600);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 /// The length of a fingerprint without its reader mark.
 const PAYLOAD_LEN: usize = 16;

@@ -16,7 +16,7 @@ use crate::support::response_with;
 use crate::unique::{KEY, order, outcome, send};
 
 const MAX_WAIT: Duration = Duration::from_secs(60);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 struct Shop {
     server: Idempotency,

@@ -455,7 +455,7 @@ fn disabled_keys_execute_everything() {
 
 /// Responds as an application that allows two origins.
 fn with_cors(request: &http::request::Parts) -> http::Response<TestBody> {
-    let origin = request.headers.get("origin").map(|it| it.to_str().unwrap()).unwrap_or_default();
+    let origin = request.headers.get("origin").map_or_default(|it| it.to_str().unwrap());
     let asked = request.headers.contains_key("access-control-request-method");
     assert_eq!(asked, request.method == "OPTIONS");
     let allowed = ["https://a.example", "https://b.example"].contains(&origin);

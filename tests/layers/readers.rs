@@ -206,6 +206,7 @@ fn leaving_reader_drops_its_waker_outside_the_lock() {
     struct Task(
         #[allow(dead_code, reason = "it ends with the task")] Mutex<Option<Body<TestBody>>>,
     );
+    #[expect(clippy::manual_noop_waker, reason = "the waker must own the task")]
     impl Wake for Task {
         fn wake(self: Arc<Self>) {}
     }

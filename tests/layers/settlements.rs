@@ -82,6 +82,7 @@ async fn key_state(
 }
 
 /// Sends a retry. Returns its attempt number if it is executed, and otherwise its response.
+#[expect(clippy::result_large_err, reason = "both outcomes are common")]
 async fn retry(
     service: &IdempotencyService<Backend>,
     calls: &mut Calls,

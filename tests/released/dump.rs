@@ -13,7 +13,7 @@ use onceflight::store::{Record, Response};
 pub const EXPIRED: (&[u8], &[u8]) = (b"shop", b"expired");
 
 /// Longer durations count as "never", because stores represent that in different ways.
-const AGES: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const AGES: Duration = Duration::from_hours(10 * 365 * 24);
 
 /// Formats a record as one line.
 pub fn record(record: &Record) -> String {

@@ -9,7 +9,7 @@ use crate::harness::{GATED, Site, wait_until};
 use crate::inspect::{last_run_of, store_record};
 
 const SCOPE: &str = "onceflight-run: last";
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 fn read(site: &Site, scope: &str, key: &str) -> Option<store::Record> {
     let store = store::open(site.store.as_ref().unwrap()).unwrap();

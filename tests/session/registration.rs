@@ -100,7 +100,7 @@ fn incarnation_fits_in_53_bits() {
 #[test]
 fn untagged_log_gives_same_state() {
     let apply = |mut table: SessionTable| {
-        assert!(table.open_session(A) != table.open_session(B));
+        assert_ne!(table.open_session(A), table.open_session(B));
         table.lead(&SessionRequest::new(B, 2, 1), b"of b");
         table.lead(&SessionRequest::new(A, 1, 1), b"of a");
         table.keep_alive(A, 1, 5).unwrap();

@@ -9,7 +9,7 @@ use crate::harness::*;
 
 suite!(alone: at_most_once_expires_only_with_explicit_ttl);
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 fn at_most_once_expires_only_with_explicit_ttl(world: &World) {
     let usual = || IdempotencyTable::builder().scope(&world.scope);

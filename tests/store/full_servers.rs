@@ -46,7 +46,7 @@ fn assert_keeps_lease_and_response(
 
     empty();
     match elsewhere.begin_timeout("k", MAX_WAIT) {
-        Ok(Begin::Shared(recorded) | Begin::Replayed(recorded)) => assert!(recorded == response),
+        Ok(Begin::Shared(recorded) | Begin::Replayed(recorded)) => assert_eq!(recorded, response),
         other => panic!("a response was expected: {other:?}"),
     }
 }

@@ -291,7 +291,7 @@ fn takeover_starts_new_lease(world: &World) {
 /// Very long durations must not overflow into the past.
 fn huge_durations_do_not_overflow(world: &World) {
     let (key, store) = (world.key("k"), world.store());
-    for endless in [Duration::MAX, Duration::from_secs(100 * 365 * 86_400)] {
+    for endless in [Duration::MAX, Duration::from_hours(100 * 365 * 24)] {
         let led = store.lead(&key, &Claim { lease: Some(endless), keep: Some(endless), ..claim() });
         in_progress(world.another().claim(&key, &claim()));
         in_progress(store.claim(&key, &claim()));

@@ -38,7 +38,7 @@ fn progress_extends_the_deadline(world: &World) {
         let deadline = in_a_second();
         store.read(&key, deadline).and_then(|_| store.claim(&key, &claim(), deadline)).ok()
     });
-    assert!(completed(replayed) == photo);
+    assert_eq!(completed(replayed), photo);
 }
 
 fn stalled_transfer_ends_the_call(world: &World) {
@@ -60,5 +60,5 @@ fn retries_through_slow_tunnel_get_longer_timeouts(world: &World) {
     };
     eventually("the work", || table.run("k", work).ok());
     eventually_slow("the stored response", || (table.stats().in_flight == 0).then_some(()));
-    assert!(eventually("a replay", || table.run("k", || panic!("it ran")).ok()).value == photo());
+    assert_eq!(eventually("a replay", || table.run("k", || panic!("it ran")).ok()).value, photo());
 }

@@ -69,7 +69,7 @@ fn cli() -> Command {
 fn main() -> ExitCode {
     let arguments: Vec<_> = env::args_os().collect();
     // The program has no global flags, so a subcommand is always the first argument.
-    let name = arguments.get(1).map(|name| name.to_string_lossy()).unwrap_or_default();
+    let name = arguments.get(1).map_or_default(|name| name.to_string_lossy());
     let rest = arguments.get(2..).unwrap_or_default();
     let usage_code = if name == "run" { run::OWN_ERROR } else { 2 };
     let logs_json = || name == "proxy" && proxy::wants_json(rest);

@@ -62,7 +62,7 @@ pub fn man_page(root: Command) -> io::Result<()> {
 
 fn after_help(command: &Command) -> String {
     let text = command.get_after_long_help().or(command.get_after_help());
-    text.map(ToString::to_string).unwrap_or_default()
+    text.map_or_default(ToString::to_string)
 }
 
 /// Returns a paragraph whose line breaks are preserved, as tables and examples require.

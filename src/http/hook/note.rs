@@ -24,7 +24,7 @@ use crate::store::{Claim, Claimed, Held, RecordKey, Release, Token};
 
 /// The lease of a note. If the lead's record is deleted and its note is left behind, this lease
 /// limits the note's lifetime.
-const MAX_AGE: Duration = Duration::from_secs(366 * 24 * 3600);
+const MAX_AGE: Duration = Duration::from_hours(366 * 24);
 
 /// What happens to the note of a settled lead: see the table above.
 #[derive(Clone, Copy)]

@@ -18,6 +18,7 @@ const MIN_RANDOM_KEY_LEN: usize = 20;
 
 /// The Unix time of the start of 2020. A cookie that has expired only since its response was stored
 /// may hold a session that the server still accepts, so only an earlier date counts as a deletion.
+#[expect(clippy::duration_suboptimal_units, reason = "a Unix time is in seconds")]
 const BEFORE_ANY_RECORD: Duration = Duration::from_secs(1_577_836_800);
 
 /// The cookies of a guessable request, without the empty ones, which a logout may leave in every

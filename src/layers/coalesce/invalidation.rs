@@ -41,7 +41,7 @@ fn path(uri: &Uri) -> &str {
 fn tag(uri: &Uri, headers: &HeaderMap, parts: &[&[u8]]) -> Vec<u8> {
     let host = match uri.authority() {
         Some(authority) => authority.as_str().as_bytes(),
-        None => headers.get(HOST).map(HeaderValue::as_bytes).unwrap_or_default(),
+        None => headers.get(HOST).map_or_default(HeaderValue::as_bytes),
     };
     [&[&host.to_ascii_lowercase()[..]], parts].concat().join(&b'\n')
 }

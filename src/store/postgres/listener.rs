@@ -29,8 +29,9 @@ impl PostgresListener {
         let connection = if server.is_pooled() {
             None // The most recent connection went through a pooler.
         } else {
-            Some(require_spare_capacity(Connection::open(server, deadline)?)?)
-                .filter(|_| !server.is_pooled())
+            // Opening the connection may reveal a pooler.
+            let connection = require_spare_capacity(Connection::open(server, deadline)?)?;
+            (!server.is_pooled()).then_some(connection)
         };
         let Some(mut connection) = connection else {
             let text =

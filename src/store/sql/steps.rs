@@ -43,6 +43,7 @@ pub(in crate::store) struct Blocking<'a, R>(pub &'a mut R);
 impl<R: SqlRun> Database for Blocking<'_, R> {
     type Row = R::Row;
 
+    #[expect(clippy::unused_async_trait_impl, reason = "the statement must run only when polled")]
     async fn execute(
         &mut self,
         statement: SqlStatement,

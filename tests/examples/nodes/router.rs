@@ -103,7 +103,7 @@ struct Link {
     addresses: Addresses,
 }
 
-const IDLE_WAIT: Duration = Duration::from_secs(86_400);
+const IDLE_WAIT: Duration = Duration::from_hours(24);
 
 /// A frame with its delivery time and its position on the link.
 type Delivery = Reverse<(Instant, u64, Vec<u8>)>;

@@ -19,7 +19,7 @@ use crate::net::BoxError;
 const MAX_BODY: usize = 1 << 20;
 
 /// A longer timeout could overflow the deadline.
-const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
+const MAX_TIMEOUT: Duration = Duration::from_hours(365 * 24);
 
 pub struct CheckClient<'o>(pub &'o CheckOptions);
 

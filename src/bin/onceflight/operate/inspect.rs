@@ -15,7 +15,7 @@ use crate::command::{CommandError, require};
 use crate::run::{self, Run, slot};
 
 /// Permanent results are stored with a TTL of 500 years, so any TTL above this one means "never".
-const PERMANENT: Duration = Duration::from_secs(400 * 365 * 24 * 3600);
+const PERMANENT: Duration = Duration::from_hours(400 * 365 * 24);
 
 /// Prints the records of a key, or lists those of a scope.
 pub fn inspect(args: InspectArgs) -> Result<ExitCode, CommandError> {

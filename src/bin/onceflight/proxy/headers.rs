@@ -96,7 +96,7 @@ pub fn authenticates_connection(headers: &HeaderMap, name: &HeaderName) -> bool 
 /// Returns whether a message is gRPC, which requires HTTP/2. gRPC-Web is excluded, because it also
 /// works over HTTP/1.
 pub fn is_grpc(headers: &HeaderMap) -> bool {
-    let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+    let kind = headers.get(CONTENT_TYPE).map_or_default(HeaderValue::as_bytes);
     matches!(kind.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
 }
 

@@ -110,5 +110,5 @@ fn count_header(identity: &mut Identity, name: &HeaderName) {
 /// Returns the address of the connection on which a request arrived.
 pub(super) fn peer_address(request: &Parts) -> &[u8] {
     let requester = request.extensions.get::<Requester>();
-    requester.map(|requester| requester.client.name.as_bytes()).unwrap_or_default()
+    requester.map_or_default(|requester| requester.client.name.as_bytes())
 }

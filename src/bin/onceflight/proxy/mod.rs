@@ -116,7 +116,7 @@ impl Proxy {
 
     /// Returns the counts of `--observe`.
     fn observed(&self) -> observe::Counts {
-        self.observation.as_ref().map(|it| it.counts.lock().clone()).unwrap_or_default()
+        self.observation.as_ref().map_or_default(|it| it.counts.lock().clone())
     }
 }
 

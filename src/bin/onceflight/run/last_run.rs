@@ -18,7 +18,7 @@ use crate::command;
 pub const SCOPE: &str = "onceflight-run: last";
 
 /// How long a job stays in the list after its last run.
-pub const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+pub const RETENTION: Duration = Duration::from_hours(7 * 24);
 
 const FORMAT: u64 = 1;
 

@@ -14,12 +14,12 @@ use super::period::{self, Period, Span};
 use crate::command::{self, CommandError, StoreArgs, require};
 use crate::units;
 
-pub const DAY: Duration = Duration::from_secs(24 * 3600);
+pub const DAY: Duration = Duration::from_hours(24);
 
 /// The TTL of a result if `--key` is set without `--once-a` or `--ttl`. The TTL counts from the
 /// job's start, and is shorter than a day so that a daily job always finds the previous result
 /// expired, even if the scheduler is early or daylight saving time shortens the day.
-const KEY_TTL: Duration = Duration::from_secs(22 * 3600);
+const KEY_TTL: Duration = Duration::from_hours(22);
 
 /// The flags that `-h` shows.
 const COMMON: [&str; 10] = [

@@ -164,7 +164,7 @@ mod tests {
     fn extension_applies_across_connections() {
         let (mut progress, deadline) = late_in_a_call();
         progress.arrived(MIN_PROGRESS);
-        assert!(progress.until() > deadline + Duration::from_secs(3000));
+        assert!(progress.until() > deadline + Duration::from_mins(50));
         let mut opened = Progress::new(extended(deadline));
         opened.arrived(MIN_PROGRESS);
         assert_eq!(Progress::new(deadline).until(), opened.until());

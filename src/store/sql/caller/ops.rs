@@ -69,7 +69,7 @@ fn claim(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
 /// `claim`, and returns no values if the claim would lead.
 fn find(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let request = args.request()?;
-    boxed(async move { Ok(db.find(&request).await?.map(results_of).unwrap_or_default()) })
+    boxed(async move { Ok(db.find(&request).await?.map_or_default(results_of)) })
 }
 
 fn results_of(found: Outcome) -> NamedValues {

@@ -179,7 +179,7 @@ impl Advice {
         let parts =
             counted.map(|(kind, name, value)| (named(kind, name), self.hasher.hash_one(value)));
         let first = |name| {
-            let line = request.headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
+            let line = request.headers.get(name).map_or_default(HeaderValue::as_bytes);
             list::members(line).next().map(essence)
         };
         let preferences = self.hasher.hash_one([HOST, ACCEPT, ACCEPT_LANGUAGE].map(first));
@@ -324,7 +324,7 @@ impl Visit {
             return None;
         }
         let one_more = |count| (count < MAX_COLLECTED).then_some(count + 1);
-        self.advice.collected.fetch_update(Relaxed, Relaxed, one_more).ok()?;
+        self.advice.collected.try_update(Relaxed, Relaxed, one_more).ok()?;
         Some(PageBuffer { visit: self, is_gzipped, bytes: Vec::new() })
     }
 }
