@@ -62,6 +62,7 @@ impl Executor {
 /// Waking has nothing to schedule, because the executor polls again anyway.
 struct Task;
 
+#[expect(clippy::manual_noop_waker, reason = "a runtime's waker has a reference count")]
 impl Wake for Task {
     fn wake(self: Arc<Self>) {}
 }

@@ -34,8 +34,8 @@ impl Key for Long {
     fn nth(n: u64) -> Self {
         let mut key = [0; 64];
         let mut word = n.wrapping_mul(SPREAD);
-        for bytes in key.chunks_exact_mut(8) {
-            bytes.copy_from_slice(&word.to_le_bytes());
+        for bytes in key.as_chunks_mut().0 {
+            *bytes = word.to_le_bytes();
             word = word.rotate_left(8) ^ n;
         }
         key
