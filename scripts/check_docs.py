@@ -118,7 +118,7 @@ def externs(crates: set[str], lib_dir: Path) -> Iterator[str]:
     """
     library = (lib_dir / "libonceflight.rlib").read_bytes()
     for name in crates - {"onceflight"}:
-        for build in lib_dir.glob(f"deps/lib{name}-*.rlib"):
+        for build in lib_dir.glob(f"build/*/*/out/lib{name}-*.rlib"):
             if build.stem.removeprefix(f"lib{name}").encode() in library:
                 yield f"--extern={name}={build}"
 
@@ -134,7 +134,8 @@ def commands(example: Example, source: Path, lib_dir: Path) -> list[list[str]]:
         inputs = [f"-I{ROOT}/include", str(source), str(library), f"-Wl,-rpath,{library.parent}", "-pthread"]
         return [[*COMPILERS[language], *inputs, "-o", program], [program]]
     if language == "rust":
-        crate = ["--extern", f"onceflight={lib_dir}/libonceflight.rlib", "-L", f"dependency={lib_dir}/deps"]
+        crate = ["--extern", f"onceflight={lib_dir}/libonceflight.rlib"]
+        crate += (f"-Ldependency={output}" for output in lib_dir.glob("build/*/*/out"))
         crate += externs(example.crates, lib_dir)
         return [["rustc", "--edition=2024", "-Dwarnings", *crate, str(source), "-o", program], [program]]
     if language == "python":

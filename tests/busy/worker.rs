@@ -73,10 +73,7 @@ pub fn python(script: &str) -> Command {
 
 /// Returns the path in `variable`, or else that of a file which was built with the test's profile.
 pub fn built_file(variable: &str, name: &str) -> PathBuf {
-    path_or(variable, || {
-        let tests = env::current_exe().unwrap();
-        tests.ancestors().nth(2).expect("target/PROFILE/deps/TESTS").join(name)
-    })
+    path_or(variable, || test_support::profile_dir().join(name))
 }
 
 fn path_or(variable: &str, default: impl FnOnce() -> PathBuf) -> PathBuf {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use crate::ROOT;
+use crate::{ROOT, profile_dir};
 
 /// Returns the path of an example's program, as [`build`] does. The example has the features of the
 /// calling test, so that no dependency is built twice.
@@ -24,9 +24,8 @@ macro_rules! example {
 /// Returns the path of an example's program. A full `cargo test` has already built it; a program
 /// that is missing or older than its sources is built now.
 pub fn build(name: &str, features: &[&str]) -> PathBuf {
-    let tests = env::current_exe().expect("this program");
-    let profile = tests.ancestors().nth(2).expect("target/PROFILE/deps/TESTS");
-    let program = profile.join("examples").join(name).with_extension(env::consts::EXE_EXTENSION);
+    let examples = profile_dir().join("examples");
+    let program = examples.join(name).with_extension(env::consts::EXE_EXTENSION);
     if !is_current(&program) {
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["build", "--quiet", "--example", name, "--features", &features.join(",")]);
