@@ -11,7 +11,7 @@ import pytest
 from client_cases import Httpx, Requests, Server
 from freezegun import freeze_time
 
-from onceflight import Table, Timeout, dedupe, wsgi
+from onceflight import NothingHappened, Table, Timeout, dedupe, wsgi
 from onceflight._once.scheduler import scheduler
 from onceflight.client import Coalesce
 from onceflight.flask import Idempotency, once
@@ -47,6 +47,15 @@ def test_a_patched_sleep_counts_as_time_spent():
         assert Client(transport=unavailable_bank(attempts)).post(URL, headers=KEY).status_code == 503
     assert len(attempts) > 1
     assert sum(call.args[0] for call in sleep.call_args_list) < Coalesce().retry_for
+
+
+def test_one_nothing_happened_releases_its_key_each_time():
+    payments = Table(at_most_once=True, completed_ttl=60)
+    decline = mock.Mock(side_effect=NothingHappened("declined"))
+    for _ in range(2):
+        with pytest.raises(NothingHappened):
+            payments.run("order 7", decline)
+    assert payments.run("order 7", lambda: "paid") == "paid"
 
 
 def test_the_retries_of_a_task_end():

@@ -208,7 +208,7 @@ class NothingHappened(OnceflightError):
     A view can pass the response that its caller gets: ``raise NothingHappened(redirect("cart"))``.
     """
 
-    _released_at = float("-inf")  # See _common/no_effect.py.
+    _released_at = -1  # See _common/no_effect.py.
 
     def __init__(self, response: Any = None) -> None:
         super().__init__("nothing happened, and the key is free" if response is None else response)

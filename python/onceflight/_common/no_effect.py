@@ -11,22 +11,25 @@ A subclass may be frozen, or have its own constructors, so neither step calls th
 
 from __future__ import annotations
 
+import itertools
 from contextlib import suppress
-from time import monotonic
 from types import MemberDescriptorType
 
 from ..errors import NothingHappened
 
+logical_time = itertools.count().__next__
+"""Orders starts and releases. A real clock can't, because it is coarse on Windows, and a test may freeze it."""
 
-def reports_no_effect(error: BaseException | None, started_at: float) -> bool:
-    """Returns whether ``error`` says that the work which started at this monotonic time had no effect."""
+
+def reports_no_effect(error: BaseException | None, started_at: int) -> bool:
+    """Returns whether ``error`` says that the work which started at this logical time had no effect."""
     return isinstance(error, NothingHappened) and error._released_at < started_at
 
 
 def consume(error: BaseException | None) -> None:
     """Records that ``error`` has released a key with ``at_most_once``."""
     if isinstance(error, NothingHappened):
-        object.__setattr__(error, "_released_at", monotonic())
+        object.__setattr__(error, "_released_at", logical_time())
 
 
 def unshared(error: BaseException) -> BaseException:
