@@ -7,6 +7,9 @@ root=$PWD
 platforms=${ONCEFLIGHT_PLATFORMS:-$(realpath -m "${CARGO_TARGET_DIR:-target}/platforms")}
 export ONCEFLIGHT_PLATFORMS=$platforms
 export PATH=$root/scripts/platforms/bin:$platforms/bin:$PATH
+# Some crates have a rust-toolchain.toml, which would select a toolchain without the targets.
+RUSTUP_TOOLCHAIN=$(rustup show active-toolchain | cut -d' ' -f1)
+export RUSTUP_TOOLCHAIN
 export ZIG_GLOBAL_CACHE_DIR=$platforms/zig-cache CARGO_INCREMENTAL=0
 unset RUSTFLAGS CARGO CARGO_BUILD_TARGET MAKEFLAGS DESTDIR LIBDIR ONCEFLIGHT_LIBRARY PYTHONPATH
 
