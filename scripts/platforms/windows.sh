@@ -54,8 +54,8 @@ start_tls_redis() {
         "${request[@]}" -subj /CN=server -out "$work/server.crt" -keyout "$work/server.key" -CA "$work/ca.crt" -CAkey "$work/ca.key" \
             -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1 2>/dev/null || return
     port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
-    redis-server --port 0 --tls-port "$port" --bind 127.0.0.1 --save '' --dir "$work" --tls-auth-clients no \
-        --tls-cert-file "$work/server.crt" --tls-key-file "$work/server.key" >"$work/redis.log" &
+    redis-server --port 0 --tls-port "$port" --bind 127.0.0.1 --save '' --appendonly yes --dir "$work" \
+        --tls-auth-clients no --tls-cert-file "$work/server.crt" --tls-key-file "$work/server.key" >"$work/redis.log" &
     cleanup+="; kill $!"
     until redis-cli --tls --cacert "$work/ca.crt" -p "$port" ping >/dev/null 2>&1; do
         kill -0 $! || { cat "$work/redis.log" && return 1; }
