@@ -1,6 +1,7 @@
 //! The keys of a batch don't affect each other, because they may belong to unrelated callers.
 
 use std::any::Any;
+use std::thread;
 use std::time::Duration;
 
 use ::mysql::TxOpts;
@@ -14,6 +15,7 @@ use onceflight::store::{
 use test_support::proxy::Proxy;
 use test_support::servers::accepting_volatile;
 
+use crate::batching_store::with_parameter;
 use crate::harness::*;
 use crate::mysql_server;
 
@@ -22,12 +24,14 @@ const MIB: usize = 1 << 20;
 suite!(@postgres, POSTGRES, "postgres":
     one_of_two_claims_of_a_key_leads,
     large_record_is_left_out_of_a_batch,
-    locked_row_is_skipped,
+    locked_row_is_skipped;
+    alone: call_for_a_locked_row_lets_others_use_its_connection,
 );
 suite!(@mysql, MYSQL, "mysql":
     one_of_two_claims_of_a_key_leads,
     large_record_is_left_out_of_a_batch,
-    locked_row_is_skipped,
+    locked_row_is_skipped;
+    alone: call_for_a_locked_row_lets_others_use_its_connection,
 );
 suite!(@redis, REDIS, "redis":
     one_of_two_claims_of_a_key_leads,
@@ -126,6 +130,26 @@ fn replies_are_divided_among_round_trips(world: &World) {
     assert!(responses.map(|response| response.data().to_vec()).eq((0..KEYS).map(data)));
     assert!(proxy.max_reply_len() <= 4 * MIB, "{}", proxy.max_reply_len());
     assert!(proxy.messages_received() < u64::from(KEYS) / 2, "{}", proxy.messages_received());
+}
+
+fn call_for_a_locked_row_lets_others_use_its_connection(world: &World) {
+    let (proxies, url) = Proxy::for_url(&world.url);
+    let store = Client(store::open(&with_parameter(&url, "max_connections=1")).unwrap());
+    let [locked, free] = ["locked", "free"].map(|name| world.key(name));
+    let [of_locked, of_free] = [&locked, &free].map(|key| store.lead(key, &claim()).held);
+    let complete = || assert_eq!(store.complete(&locked, of_locked, b"done", LONG), Settled::Done);
+    let evict = || assert!(store.0.evict(&locked, soon()).unwrap());
+    for call in [&complete as &(dyn Fn() + Sync), &evict] {
+        let lock = lock_row(world, &locked);
+        let sent = proxies[0].messages_sent();
+        thread::scope(|scope| {
+            let blocked = scope.spawn(call);
+            eventually("its request", || (proxies[0].messages_sent() > sent).then_some(()));
+            assert_eq!(store.0.renew(&free, of_free, Some(LONG), soon()), Ok(Settled::Done));
+            assert!(!blocked.is_finished());
+            drop(lock);
+        });
+    }
 }
 
 fn locked_row_is_skipped(world: &World) {

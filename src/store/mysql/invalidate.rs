@@ -34,9 +34,14 @@ pub(super) fn forget(
 ) -> Result<bool, Error> {
     let mut oldest_epoch = i64::MAX;
     loop {
-        let outcome = store.pool.with(deadline, |connection| {
-            Attempt { store, connection, id: key.id(), deadline }.forget(key, &mut oldest_epoch)
-        })?;
+        let attempt = |connection: &mut _, policy| {
+            Attempt { store, connection, id: key.id(), policy }.forget(key, &mut oldest_epoch)
+        };
+        let outcome = RetryPolicy::until(deadline).run_pooled(
+            &store.pool,
+            MysqlStatement::Forget,
+            attempt,
+        )?;
         if let Some(was_live) = outcome {
             return Ok(was_live);
         }
@@ -46,7 +51,8 @@ pub(super) fn forget(
 
 /// Deletes a record in any state. Its owner is not decoded, because the record may be corrupt.
 pub(super) fn evict(store: &MysqlStore, id: RecordId, deadline: Instant) -> Result<bool, Error> {
-    store.pool.with(deadline, |connection| Attempt { store, connection, id, deadline }.evict())
+    let attempt = |connection: &mut _, policy| Attempt { store, connection, id, policy }.evict();
+    RetryPolicy::until(deadline).run_pooled(&store.pool, MysqlStatement::Evict, attempt)
 }
 
 /// One attempt to invalidate a record. All its statements use the same connection, so that it
@@ -55,7 +61,7 @@ struct Attempt<'a> {
     store: &'a MysqlStore,
     connection: &'a mut MysqlConnection,
     id: RecordId,
-    deadline: Instant,
+    policy: RetryPolicy,
 }
 
 impl Attempt<'_> {
@@ -117,7 +123,7 @@ impl Attempt<'_> {
 
     fn look(&mut self) -> Result<Option<Row>, ConnectionFailure> {
         let text = fill(&LOOK.replace("{id}", &self.id.to_string()));
-        let reply = self.connection.query(&text, self.deadline)?;
+        let reply = self.connection.query(&text, self.policy.deadline)?;
         Ok(reply.results.into_iter().flatten().next())
     }
 
@@ -127,11 +133,10 @@ impl Attempt<'_> {
         statement: MysqlStatement,
         params: &SqlParams<'_>,
     ) -> Result<bool, ConnectionFailure> {
-        let policy = RetryPolicy::until(self.deadline);
-        Ok(self.connection.reply(&self.store.texts, statement, params, policy)?.changed > 0)
+        Ok(self.connection.reply(&self.store.texts, statement, params, self.policy)?.changed > 0)
     }
 
     fn flush_log(&mut self) -> Result<(), ConnectionFailure> {
-        durability::flush_log(self.connection, self.id, self.deadline)
+        durability::flush_log(self.connection, self.id, self.policy.deadline)
     }
 }

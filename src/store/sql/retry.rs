@@ -12,9 +12,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::SqlStatement;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
+use crate::store::Claim;
 use crate::store::net::stream::extended;
-use crate::store::pool::ConnectionFailure;
+use crate::store::pool::{ConnectionFailure, Pool, Poolable};
 
 /// How long a non-waiting claim retries while another transaction holds the row lock. The timeout
 /// is not zero because concurrent claims block each other briefly.
@@ -89,12 +90,48 @@ impl From<SqlFault> for Error {
 pub(in crate::store) struct RetryPolicy {
     pub deadline: Instant,
     /// Set for a claim whose caller does not wait for other leaders.
-    pub no_wait: bool,
+    no_wait: bool,
+    /// Set if the caller of [`send`](Self::send) retries after a locked row.
+    leaves_locked_rows: bool,
 }
 
 impl RetryPolicy {
     pub fn until(deadline: Instant) -> Self {
-        Self { deadline, no_wait: false }
+        Self { deadline, no_wait: false, leaves_locked_rows: false }
+    }
+
+    pub fn for_claim(claim: &Claim<'_>, deadline: Instant) -> Self {
+        Self { no_wait: !claim.watch, ..Self::until(deadline) }
+    }
+
+    /// Calls `act` with a pooled connection, and with the policy for its statement.
+    ///
+    /// While the row is locked, the connection returns to the pool after each attempt. A few locked
+    /// rows would otherwise occupy all connections, and the leases of other keys would expire.
+    pub fn run_pooled<C: Poolable, T>(
+        self,
+        pool: &Pool<C>,
+        statement: SqlStatement,
+        mut act: impl FnMut(&mut C, Self) -> Result<T, ConnectionFailure>,
+    ) -> Result<T, Error> {
+        let mut until = None;
+        let mut locked = None;
+        loop {
+            let result = pool.with(self.deadline, |connection| {
+                until.get_or_insert_with(|| self.lock_deadline(statement));
+                act(connection, Self { leaves_locked_rows: true, ..self })
+            });
+            let Err(error) = result else { return result };
+            let has_time = until.is_some_and(|until| Instant::now() < until);
+            if has_time && is_locked_row(&error) {
+                locked = Some(error);
+            } else if !has_time && (error.is_unavailable() || error.is_busy()) {
+                // The locked row has used up the time, so it is the cause.
+                return Err(locked.unwrap_or(error));
+            } else {
+                return Err(error);
+            }
+        }
     }
 
     /// Runs `attempt`, and retries it while other transactions block the statement.
@@ -103,18 +140,17 @@ impl RetryPolicy {
         statement: SqlStatement,
         mut attempt: impl FnMut() -> Result<T, SqlFault>,
     ) -> Result<T, SqlFault> {
-        // The pool may have given a late call more time. If the retries ended earlier, the last lock
-        // timeout of a table that has just been unlocked would be reported as a locked key.
-        let deadline = extended(self.deadline);
-        let until = match statement {
-            _ if self.no_wait => deadline.min(Instant::now() + NO_WAIT_LOCK_TIMEOUT),
-            _ if statement.is_claim_step() => deadline.min(Instant::now() + CLAIM_LOCK_TIMEOUT),
-            _ => deadline,
-        };
+        let deadline = self.extended_deadline();
+        let until = self.lock_deadline(statement);
         let mut locked = None;
         loop {
             match attempt() {
                 Err(SqlFault::Conflict(_)) if Instant::now() < deadline => thread::yield_now(),
+                Err(SqlFault::Locked(error))
+                    if self.leaves_locked_rows && is_locked_row(&error) =>
+                {
+                    return Err(SqlFault::Locked(error));
+                }
                 Err(SqlFault::Locked(error)) if Instant::now() < until => locked = Some(error),
                 // If an earlier attempt found the row locked, the deadline probably expired while
                 // this attempt waited for the same lock. Report the lock error.
@@ -125,6 +161,27 @@ impl RetryPolicy {
             }
         }
     }
+
+    /// The pool may have given a late call more time. If the retries ended earlier, the last lock
+    /// timeout of a table that has just been unlocked would be reported as a locked key.
+    fn extended_deadline(self) -> Instant {
+        extended(self.deadline)
+    }
+
+    /// Returns until when a statement that is first sent now waits for a lock.
+    fn lock_deadline(self, statement: SqlStatement) -> Instant {
+        let deadline = self.extended_deadline();
+        match statement {
+            _ if self.no_wait => deadline.min(Instant::now() + NO_WAIT_LOCK_TIMEOUT),
+            _ if statement.is_claim_step() => deadline.min(Instant::now() + CLAIM_LOCK_TIMEOUT),
+            _ => deadline,
+        }
+    }
+}
+
+/// A locked table has the kind `Store` instead.
+fn is_locked_row(error: &Error) -> bool {
+    error.kind() == ErrorKind::Timeout
 }
 
 /// Runs SQL other than a `SqlStatement`. While the table is locked, the SQL is retried up to the
