@@ -119,14 +119,21 @@ impl RetryPolicy {
         loop {
             let result = pool.with(self.deadline, |connection| {
                 until.get_or_insert_with(|| self.lock_deadline(statement));
-                act(connection, Self { leaves_locked_rows: true, ..self })
+                let result = act(connection, Self { leaves_locked_rows: true, ..self });
+                match (result, locked.take()) {
+                    // As in `send`, the deadline has probably expired in a wait for the same lock.
+                    (Err(ConnectionFailure::Broken(_)), Some(lock_error)) => {
+                        Err(ConnectionFailure::Broken(lock_error))
+                    }
+                    (result, _) => result,
+                }
             });
             let Err(error) = result else { return result };
             let has_time = until.is_some_and(|until| Instant::now() < until);
             if has_time && is_locked_row(&error) {
                 locked = Some(error);
-            } else if !has_time && (error.is_unavailable() || error.is_busy()) {
-                // The locked row has used up the time, so it is the cause.
+            } else if error.is_busy() {
+                // The locked row has used up the time in which the call could get a connection.
                 return Err(locked.unwrap_or(error));
             } else {
                 return Err(error);
@@ -180,7 +187,7 @@ impl RetryPolicy {
 }
 
 /// A locked table has the kind `Store` instead.
-fn is_locked_row(error: &Error) -> bool {
+pub(in crate::store) fn is_locked_row(error: &Error) -> bool {
     error.kind() == ErrorKind::Timeout
 }
 
