@@ -1,6 +1,7 @@
 """Tests that ``NothingHappened`` restores a key's previous state, even with ``at_most_once``."""
 
 import asyncio
+import pickle
 import threading
 import unittest
 from dataclasses import dataclass
@@ -8,9 +9,19 @@ from dataclasses import dataclass
 from onceflight import Lead, NothingHappened, Table, Unknown, dedupe
 
 from stores import Sqlite
-from support import PATIENCE, Thread, until_waiting
+from support import PATIENCE, Thread, python, until_waiting
 
 ORDERS = range(4)
+INNER_PROCESS = """
+import pickle
+from onceflight import NothingHappened, Table
+
+try:
+    with Table(at_most_once=True, completed_ttl=60).begin("shipment"):
+        raise NothingHappened("sold out")
+except NothingHappened as error:
+    print(pickle.dumps(error).hex())
+"""
 
 
 def declined():
@@ -95,6 +106,17 @@ class Keys(Sqlite, unittest.TestCase):
                     ship(table, inner)
                 self.assertRaises(Unknown, table.begin, (inner, "lead"))
                 self.assertEqual(table.run(inner, lambda: "shipped"), "shipped")
+
+    def test_inner_key_of_another_process_consumes_the_exception(self):
+        pickled = bytes.fromhex(python("-c", INNER_PROCESS).communicate(timeout=PATIENCE)[0])
+
+        def charge_and_ship():
+            raise pickle.loads(pickled)
+
+        for table in self.tables():
+            table.run("earlier", str)
+            self.assertRaises(NothingHappened, table.run, "k", charge_and_ship)
+            self.assertRaises(Unknown, table.run, "k", self.fail)
 
     def test_exception_passes_through_a_cache_and_a_lock_and_can_be_raised_again(self):
         cache = Table(completed_ttl=60)

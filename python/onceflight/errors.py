@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, ClassVar, Dict, Type
 
+from ._common.clock import logical_time
+
 
 class OnceflightError(Exception):
     """Why a call has no outcome. Each kind has its own class. ``code`` is its ``ONCEFLIGHT_E_…`` in the C header."""
@@ -213,6 +215,11 @@ class NothingHappened(OnceflightError):
     def __init__(self, response: Any = None) -> None:
         super().__init__("nothing happened, and the key is free" if response is None else response)
         self.response = response
+
+    def __setstate__(self, state: Any) -> None:
+        super().__setstate__(state)
+        if "_released_at" in vars(self):  # The logical time of another process means nothing in this one.
+            object.__setattr__(self, "_released_at", logical_time())
 
 
 _CLASSES: Dict[int, Type[OnceflightError]] = {

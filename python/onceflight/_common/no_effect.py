@@ -11,14 +11,11 @@ A subclass may be frozen, or have its own constructors, so neither step calls th
 
 from __future__ import annotations
 
-import itertools
 from contextlib import suppress
 from types import MemberDescriptorType
 
 from ..errors import NothingHappened
-
-logical_time = itertools.count().__next__
-"""Orders starts and releases. A real clock can't, because it is coarse on Windows, and a test may freeze it."""
+from .clock import logical_time
 
 
 def reports_no_effect(error: BaseException | None, started_at: int) -> bool:
