@@ -92,12 +92,12 @@ pub(in crate::store) struct RetryPolicy {
     /// Set for a claim whose caller does not wait for other leaders.
     no_wait: bool,
     /// Set if the caller of [`send`](Self::send) retries after a locked row.
-    leaves_locked_rows: bool,
+    stops_at_locked_row: bool,
 }
 
 impl RetryPolicy {
     pub fn until(deadline: Instant) -> Self {
-        Self { deadline, no_wait: false, leaves_locked_rows: false }
+        Self { deadline, no_wait: false, stops_at_locked_row: false }
     }
 
     pub fn for_claim(claim: &Claim<'_>, deadline: Instant) -> Self {
@@ -119,7 +119,7 @@ impl RetryPolicy {
         loop {
             let result = pool.with(self.deadline, |connection| {
                 until.get_or_insert_with(|| self.lock_deadline(statement));
-                let result = act(connection, Self { leaves_locked_rows: true, ..self });
+                let result = act(connection, Self { stops_at_locked_row: true, ..self });
                 match (result, locked.take()) {
                     // As in `send`, the deadline has probably expired in a wait for the same lock.
                     (Err(ConnectionFailure::Broken(_)), Some(lock_error)) => {
@@ -154,7 +154,7 @@ impl RetryPolicy {
             match attempt() {
                 Err(SqlFault::Conflict(_)) if Instant::now() < deadline => thread::yield_now(),
                 Err(SqlFault::Locked(error))
-                    if self.leaves_locked_rows && is_locked_row(&error) =>
+                    if self.stops_at_locked_row && is_locked_row(&error) =>
                 {
                     return Err(SqlFault::Locked(error));
                 }
