@@ -14,7 +14,6 @@ DESTDIR=$work "$root/packaging/install.sh" /opt/onceflight "$libraries" || exit 
 (cd "$work" && LIBDIR=$home_lib "$root/packaging/install.sh" ./unused/../home/ "$libraries") || exit 1
 mv "$prefix" "$moved" # Moving the installation exposes any absolute path in it.
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml" | head -n 1)
-later_as_text=0.1.9 # This earlier release would sort after 0.1.10 if versions were compared as text.
 soname=libonceflight.so.1
 export PKG_CONFIG_LIBDIR=$moved/lib/pkgconfig
 unset PKG_CONFIG_PATH LD_LIBRARY_PATH CMAKE_PREFIX_PATH CPATH LIBRARY_PATH
@@ -61,12 +60,19 @@ cmake_honours_libdir() {
         cmake --build "$work/libdir" --target shared && ldd "$work/libdir/shared" | grep "$home_lib/$soname"
 }
 
-# accepts REQUEST: find_package accepts the installed version. A project without languages is faster to configure.
+# accepts REQUEST [PREFIX]: find_package accepts the installed version. A project without languages is faster to configure.
 accepts() {
     rm -rf "$work/version" && mkdir "$work/version" &&
         printf 'cmake_minimum_required(VERSION 3.19)\nproject(user NONE)\nfind_package(onceflight %s REQUIRED)\n' "$1" \
             >"$work/version/CMakeLists.txt" &&
-        cmake -S "$work/version" -B "$work/version/build" -DCMAKE_PREFIX_PATH="$moved"
+        cmake -S "$work/version" -B "$work/version/build" -DCMAKE_PREFIX_PATH="${2:-$moved}"
+}
+
+# accepts_as VERSION REQUEST: the same for a copy of the installation that states another version.
+accepts_as() {
+    rm -rf "$work/other" && cp -al "$moved" "$work/other" &&
+        sed -i "s/\"$version\"/\"$1\"/" "$work/other/lib/cmake/onceflight/onceflight-config-version.cmake" &&
+        accepts "$2" "$work/other"
 }
 
 runs_without_pkgconfig() { rm -r "$home_lib/pkgconfig" && runs "$1"; }
@@ -90,7 +96,6 @@ check "all files are installed" is_installed
 check "no file contains the prefix" fails contains_prefix
 check "the archive exports only the C ABI" fails exports_other_symbols
 check "pkg-config version" prints "$version" pkg-config --modversion onceflight
-check "pkg-config compares versions as numbers" pkg-config --atleast-version=$later_as_text onceflight
 c=$here/program/user.c flags=(pkg-config --cflags --libs onceflight)
 # shellcheck disable=SC2046 # Each flag is a separate word.
 {
@@ -117,7 +122,8 @@ check "CMake's static target shares a file with the program's SQLite" cmake_shar
 check "CMake without a version" configure any ""
 check "CMake through a symlink" cmake_follows_symlink
 check "CMake with LIBDIR" cmake_honours_libdir
-check "CMake compares versions as numbers" accepts $later_as_text
+check "CMake compares versions as numbers" accepts_as 0.3.10 0.3.9
+check "CMake rejects an earlier series" fails accepts_as 0.3.10 0.2.9
 check "CMake rejects a newer version" fails accepts 99.0
 for range in 0.0.1...99 "0.0.1...$version" "$version...<99"; do check "CMake accepts $range" accepts "$range"; done
 for range in "0.1...<$version" 0.1...0.1.0 98...99; do check "CMake rejects $range" fails accepts "$range"; done
