@@ -12,6 +12,8 @@ use log::{Level, LevelFilter, Record};
 use parking_lot::Mutex;
 use serde_json::Map;
 
+use crate::time_format;
+
 /// Installs the logger. `RUST_LOG` overrides `verbose`. With `explains`, the log also shows why
 /// requests were not coalesced.
 pub fn start(verbose: bool, explains: bool, json: bool) {
@@ -72,7 +74,7 @@ pub fn fail(why: String) {
 }
 
 fn write_text(line: &mut Formatter, record: &Record<'_>) -> io::Result<()> {
-    let time = humantime::format_rfc3339_millis(SystemTime::now());
+    let time = time_format::milliseconds(SystemTime::now());
     write!(line, "{time} {}: {}", record.level(), record.args())?;
     for (name, value) in &fields(record) {
         match value {
@@ -90,7 +92,7 @@ fn write_json(line: &mut Formatter, record: &Record<'_>) -> io::Result<()> {
 }
 
 fn entry(level: Level, message: String) -> Map<String, serde_json::Value> {
-    let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+    let time = time_format::milliseconds(SystemTime::now());
     let all = [("time", time), ("level", level.as_str().to_lowercase()), ("message", message)];
     all.into_iter().map(|(name, text)| (name.into(), text.into())).collect()
 }

@@ -22,6 +22,7 @@ mod run;
 mod server;
 mod state_directory;
 mod text_file;
+mod time_format;
 mod units;
 
 use std::env;

@@ -13,6 +13,7 @@ use super::selection::{Operation, Selection, deadline};
 use super::{BATCH, DEFAULT_MAX, jobs, names, report_not_found, search, truncate_to_max};
 use crate::command::{CommandError, require};
 use crate::run::{self, Run, slot};
+use crate::time_format;
 
 /// Permanent results are stored with a TTL of 500 years, so any TTL above this one means "never".
 const PERMANENT: Duration = Duration::from_hours(400 * 365 * 24);
@@ -124,8 +125,7 @@ fn list_unknown(selection: &Selection, out: &mut impl Write) -> Result<ExitCode,
     truncate_to_max(&mut found, max);
     for Undecided { key, attempt, since, last_failure, note, .. } in &found {
         let since = since.and_then(|since| SystemTime::now().checked_sub(since));
-        let since =
-            since.map(|since| format!("since {}, ", humantime::format_rfc3339_seconds(since)));
+        let since = since.map(|since| format!("since {}, ", time_format::seconds(since)));
         let why = match (note, last_failure) {
             (Some(note), Some(failure)) if note != failure => format!("{note}: {failure}"),
             (Some(text), _) | (_, Some(text)) => text.clone(),

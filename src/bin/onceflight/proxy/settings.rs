@@ -14,7 +14,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::settings_file;
 use crate::command::{CommandError, describe};
-use crate::text_file;
+use crate::{text_file, time_format};
 
 /// Each recipe has its name in brackets, a comment about its application, and its settings.
 const RECIPES: &str = include_str!("recipes.txt");
@@ -136,7 +136,7 @@ impl Settings {
             // The comment shows the unit of a bare number.
             let matches = parse(parser, [setting.to_argument()]).unwrap_or_default();
             lines.push(match parsed::<Duration>(&matches, &arg) {
-                Some(time) => format!("{line}  # {}", humantime::format_duration(*time)),
+                Some(time) => format!("{line}  # {}", time_format::duration(*time)),
                 None => line,
             });
         }

@@ -19,6 +19,7 @@ use super::output::Stream;
 use super::process_tree::ProcessTree;
 use super::signals::{Event, Signals, TERMINATING};
 use super::{after, system};
+use crate::time_format;
 
 #[derive(Clone, Copy)]
 pub enum End {
@@ -192,7 +193,7 @@ impl Events {
 }
 
 fn time_limit_message(options: &Options) -> String {
-    let limit = humantime::format_duration(options.time_limit.unwrap_or_default());
+    let limit = time_format::duration(options.time_limit.unwrap_or_default());
     format!("the command was stopped at its time limit of {limit}")
 }
 

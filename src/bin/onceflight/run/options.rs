@@ -12,7 +12,7 @@ use tz::TimeZone;
 use super::last_run;
 use super::period::{self, Period, Span};
 use crate::command::{self, CommandError, StoreArgs, require};
-use crate::units;
+use crate::{time_format, units};
 
 pub const DAY: Duration = Duration::from_hours(24);
 
@@ -258,5 +258,5 @@ pub fn system_time(seconds: i64) -> SystemTime {
 
 /// Formats seconds since 1970 as in RFC 3339.
 pub fn timestamp(seconds: i64) -> String {
-    humantime::format_rfc3339_seconds(system_time(seconds)).to_string()
+    time_format::seconds(system_time(seconds))
 }

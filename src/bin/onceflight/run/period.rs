@@ -125,7 +125,6 @@ impl Period {
 
 #[cfg(test)]
 mod tests {
-    use super::super::options::system_time;
     use super::*;
 
     const BERLIN: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
@@ -134,8 +133,7 @@ mod tests {
     const SANTIAGO: &str = "<-04>4<-03>,M9.1.6/24,M4.1.6/24";
 
     fn seconds(time: &str) -> i64 {
-        let time = humantime::parse_rfc3339(&format!("2026-{time}:00Z")).unwrap();
-        time.duration_since(system_time(0)).unwrap().as_secs().cast_signed()
+        format!("2026-{time}:00Z").parse::<jiff::Timestamp>().unwrap().as_second()
     }
 
     #[test]

@@ -7,6 +7,7 @@ use super::after;
 use super::exit::{is_interactive, notify};
 use super::options::Options;
 use super::record::{Run, describe_run};
+use crate::time_format;
 
 /// How long a command waits before it prints where the job is running.
 const NOTICE_DELAY: Duration = Duration::from_secs(1);
@@ -63,6 +64,6 @@ pub fn timeout_message(options: &Options, run: Option<&Run>) -> String {
     let suggests_limit =
         !wait.is_zero() && !options.at_most_once && run.is_some_and(|run| !run.at_most_once);
     let remedy = if suggests_limit { "; if this job can hang, give it a --time-limit" } else { "" };
-    let wait = humantime::format_duration(wait);
+    let wait = time_format::duration(wait);
     format!("timed out after waiting {wait} for {}{remedy}", describe_run(run))
 }

@@ -25,6 +25,7 @@ use crate::command::CommandError;
 use crate::net::Body;
 use crate::operate::names;
 use crate::server::{Client, Connections, Handler, Reply, ResponseFuture, Server, text};
+use crate::time_format;
 use prometheus::Page;
 
 /// How many of the most frequent requests the page lists.
@@ -125,7 +126,7 @@ impl Admin {
         let proxy = Arc::clone(&self.proxy);
         let one = |it: Undecided| {
             let since = it.since.and_then(|ago| SystemTime::now().checked_sub(ago));
-            let since = since.map(|time| humantime::format_rfc3339_seconds(time).to_string());
+            let since = since.map(time_format::seconds);
             json!({ "key": names::options(&it.key), "why": it.last_failure, "since": since })
         };
         match spawn_blocking(move || proxy.table().undecided(MAX_LISTED_UNKNOWN)).await {
