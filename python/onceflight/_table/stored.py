@@ -66,6 +66,8 @@ class StoredReader:
         except CalleeFailed:
             if response.replayed or not is_default_key(self._name):
                 raise
+            # The followers take turns instead of all running the function, because the next attempt may succeed. A
+            # function that sends a mail would then send one from each process.
             if self._request.timeout_ms != FOREVER:
                 self._request.timeout_ms = to_ms(max(deadline - monotonic(), 0), 0)
             return False
