@@ -148,6 +148,7 @@ class ViewTransaction:
         """A view with ``@once`` reports a declined card by rolling back, unless it has opted out of transactions."""
         policy = self._work.policy
         trusts_rollback = policy.requires_key and policy.atomic is not False and not self._work.is_non_atomic
+        # A write counts even if it failed or changed no rows, because it may have been the record of a charge.
         return self._writes.effect > Effect.NONE or self._writes.has_rolled_back_write and not trusts_rollback
 
     @property

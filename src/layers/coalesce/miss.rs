@@ -48,6 +48,8 @@ impl Miss {
         match self {
             _ if !reads => (Next::Bypass, past),
             Self::Differs(_) => (Next::Retry, past),
+            // A retry joins the next fetch, so the waiting requests reach a failing service one at
+            // a time instead of overwhelming it.
             Self::Failure { .. } | Self::Page(Page::Broken) => (Next::RetryUntilTimeout, past),
             // If the response was meant for another visitor, one retry is worthwhile: a page may
             // set a cookie for a new visitor, but be shareable among visitors that already have a
