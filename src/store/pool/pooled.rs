@@ -60,7 +60,8 @@ impl<'a, C: Poolable> Pooled<'a, C> {
     }
 
     /// Takes the idle connection or opens a new one. While the server is full, this method waits
-    /// until another caller returns a connection or the server accepts a new one.
+    /// until another caller returns a connection or the server accepts a new one. It also waits if
+    /// the server has answered another call during a failed login, because that connection works.
     pub(super) fn fill(
         &mut self,
         mut idle: Option<Idle<C>>,
@@ -72,23 +73,27 @@ impl<'a, C: Poolable> Pooled<'a, C> {
                 self.connection.insert(connection).mark_reused();
                 return Ok(());
             }
-            let start = Instant::now();
-            match (self.pool.open)(extended(deadline)) {
+            let start = clock::now();
+            let error = match (self.pool.open)(extended(deadline)) {
                 Ok(new) => {
+                    let login_time = Duration::from_nanos(clock::now() - start);
                     self.until = 0;
-                    self.slice_ends = self.pool.state.lock().on_connected(&new, start.elapsed());
+                    self.slice_ends = self.pool.state.lock().on_connected(&new, login_time);
                     self.connection = Some(new);
                     return Ok(());
                 }
-                Err(error) if error.is_full() => {
-                    let mut state = self.pool.state.lock();
-                    state.on_full(error);
-                    self.has_slot = false;
-                    idle = Slots::acquire(state, deadline, true)?;
-                    self.has_slot = true;
-                }
-                Err(error) => return Err(error),
+                Err(error) => error,
+            };
+            let is_retryable = error.is_unavailable() && Instant::now() < extended(deadline);
+            let mut state = self.pool.state.lock();
+            let can_share = is_retryable && state.has_responded_since(start);
+            if !error.is_full() && !can_share {
+                return Err(error);
             }
+            state.on_failed_login(error);
+            self.has_slot = false;
+            idle = Slots::acquire(state, deadline, true)?;
+            self.has_slot = true;
         }
     }
 }
