@@ -93,7 +93,8 @@ def describe(environ, body):
         "content_type": environ["CONTENT_TYPE"],
         "payload": body.decode("latin-1"),
         "headers": "".join(f"{name}: {value}\r\n" for name, value in dict(wsgi_target.headers(environ)).items()),
-        **{name: environ.get(f"HTTP_{name.upper()}") for name in ("host", "cookie", "accept", "origin")},
+        "host": environ.get("HTTP_HOST", ""),
+        **{name: environ.get(f"HTTP_{name.upper()}") for name in ("cookie", "accept", "origin")},
     }
     if "payload_field" in config:
         texts["payload"] = json.dumps(json.loads(body)[config["payload_field"]])

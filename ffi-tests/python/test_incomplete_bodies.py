@@ -57,7 +57,7 @@ class Shop:
     def protect(self, once, view):
         return view if self.policy is None else once(**POLICIES[self.policy])(view)
 
-    def post(self, content_type, *, is_dropped=False, length=None, chunks=None, stream=None):
+    def post(self, content_type, *, is_dropped=False, length=None, chunks=None, stream=None, is_terminated=True):
         """Sends a body, by default through gunicorn's own stream."""
         body = BODIES[content_type]
         length = length or len(body)
@@ -65,7 +65,8 @@ class Shop:
         environ = create_environ(self.path, method="POST", headers=self.headers)
         environ.update(CONTENT_TYPE=content_type, CONTENT_LENGTH=str(length))
         environ["wsgi.input"] = stream or Body(LengthReader(IterUnreader([sent] if chunks is None else chunks), length))
-        environ["wsgi.input_terminated"] = True
+        if is_terminated:
+            environ["wsgi.input_terminated"] = True
         _, status, headers = run_wsgi_app(self.app, environ, buffered=True)
         return int(status[:3]), headers.get("Onceflight-Problem")
 
@@ -244,6 +245,13 @@ def test_an_empty_payload_is_not_taken_for_a_consumed_one(tmp_path, framework, c
     shop = framework(tmp_path, "client key")
     with mock.patch.dict(BODIES, {content_type: body}):
         assert shop.post(content_type) == ACCEPTED
+
+
+def test_a_chunked_body_that_flask_ignores_is_not_taken_for_a_consumed_one(tmp_path):
+    shop = FlaskShop(tmp_path, "client key")
+    shop.headers = {**shop.headers, "Transfer-Encoding": "chunked"}
+    assert shop.post(TEXT, is_terminated=False) == ACCEPTED
+    assert shop.notes == [b""]
 
 
 def test_a_full_disk_is_not_blamed_on_the_client(tmp_path):
