@@ -25,11 +25,14 @@ python3 -m venv "$environment"
 needs_newer=(
     # They set size limits for one request.
     flask_cases.py::Requests::test_a_view_sets_its_own_limits
+    test_route_key_cookies.py::test_an_upload_reaches_a_flask_view_that_raises_the_limit
     fastapi_cases.py::Endpoints::test_an_endpoint_can_read_its_body_with_its_own_limits
     # They commit in a dependency after the response. The oldest FastAPI ends its dependencies before the response.
     fastapi_session_cases.py::Sessions::test_a_response_isnt_stored_if_a_dependency_cant_commit
     fastapi_session_cases.py::Sessions::test_only_database_works_with_each_session_style
     fastapi_session_cases.py::Streams::test_a_streams_writes_commit_before_its_response
+    # Its teardown ends the view's own transaction before the stream begins. The oldest Flask runs teardown afterwards.
+    flask_transaction_cases.py::TransactionsWithExplicitBegin::test_a_stream_holds_no_write_lock
 )
 
 # The tests use SQLite, because the other steps of a suite share its database servers.

@@ -275,7 +275,10 @@ def test_a_guests_id_receives_no_login_with_another_payload(tmp_path, shop):
     assert "login" in cookie_names(retry)
     assert other.headers["Onceflight-Problem"] == "carried-out"
     assert TOKEN not in other.text
-    assert cookie_names(other) == {"coupon"}
+    # An old Starlette signs the caller's own session again for each response, with a new timestamp.
+    cookies, own_session = cookie_values(other), guest.partition("=")[2]
+    assert cookies.pop("session", own_session).rsplit(".", 2)[0] == own_session.rsplit(".", 2)[0]
+    assert set(cookies) == {"coupon"}
 
 
 @SHOPS
