@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::platform::clock::{Timestamp, span};
 
 /// Bounds of the delay before jitter. With jitter, the delay stays below one second.
-const MIN_DELAY: Duration = Duration::from_millis(20);
+pub(super) const MIN_DELAY: Duration = Duration::from_millis(20);
 const MAX_DELAY: Duration = Duration::from_millis(333);
 
 /// The delay is the duration of the refusals divided by this number.

@@ -23,7 +23,7 @@ pub(crate) struct Pooled<'a, C: Poolable> {
     pub(super) slice_ends: Timestamp,
     /// Whether this use resets the idle timeout.
     pub(super) resets_idle: bool,
-    /// `false` while waiting for another slot because the server was full.
+    /// `false` while waiting for another slot after a failed login.
     has_slot: bool,
 }
 
@@ -86,11 +86,13 @@ impl<'a, C: Poolable> Pooled<'a, C> {
             };
             let is_retryable = error.is_unavailable() && Instant::now() < extended(deadline);
             let mut state = self.pool.state.lock();
-            let can_share = is_retryable && state.has_responded_since(start);
-            if !error.is_full() && !can_share {
+            if error.is_full() {
+                state.on_full(error);
+            } else if is_retryable && state.has_responded_since(start) {
+                state.on_broken_login();
+            } else {
                 return Err(error);
             }
-            state.on_failed_login(error);
             self.has_slot = false;
             idle = Slots::acquire(state, deadline, true)?;
             self.has_slot = true;
