@@ -254,6 +254,15 @@ def test_a_chunked_body_that_flask_ignores_is_not_taken_for_a_consumed_one(tmp_p
     assert shop.notes == [b""]
 
 
+def test_a_consumed_chunked_body_with_a_length_is_an_error(tmp_path, caplog):
+    shop = FlaskShop(tmp_path, "client key")
+    shop.headers = {**shop.headers, "Transfer-Encoding": "chunked"}
+    stream = SERVER_STREAMS["gunicorn"](NOTE)
+    assert stream.read(len(NOTE)) == NOTE
+    assert shop.post(TEXT, stream=stream, length=len(NOTE)) == (500, None)
+    assert "must put the body back" in caplog.text
+
+
 def test_a_full_disk_is_not_blamed_on_the_client(tmp_path):
     shop = FlaskShop(tmp_path, "key")
     with mock.patch.object(wsgi_input.Spool, "write", side_effect=OSError("No space left on device")):
