@@ -84,12 +84,14 @@ impl<'a, C: Poolable> Pooled<'a, C> {
                 }
                 Err(error) => error,
             };
-            let is_retryable = error.is_unavailable() && Instant::now() < extended(deadline);
+            let is_retryable = error.is_unavailable()
+                && !error.is_login_rejected()
+                && Instant::now() < extended(deadline);
             let mut state = self.pool.state.lock();
             if error.is_full() {
                 state.on_full(error);
             } else if is_retryable && state.has_responded_since(start) {
-                state.on_broken_login();
+                state.on_broken_login(error);
             } else {
                 return Err(error);
             }
