@@ -39,7 +39,7 @@ mutate cluster-links-not-counted cluster_links_count_as_connections_of_a_redis s
 
 # Full servers with TLS.
 tls() { mutation "tls-$1" store "tls_connection_limits::$2" "src/store/$3" "$4"; }
-tls redis-never-full burst_shares_the_connection_to_a_full_redis redis/connection.rs \
+tls redis-never-full call_waits_until_a_full_redis_has_room redis/connection.rs \
     's/Error::full\(detail\)/Error::unavailable(detail)/'
 tls stopped-redis-is-full small_redis_that_stops_behind_a_proxy_fails_fast redis/server.rs 's/reply\.is_ok\(\)/true/'
 tls reply-is-ignored redis_counts_as_full_again_after_a_reply redis/server.rs \

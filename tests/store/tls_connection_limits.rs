@@ -1,6 +1,5 @@
 //! A full server with TLS makes calls wait, whereas one that has stopped makes them fail at once.
 
-use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -54,21 +53,34 @@ fn info(operator: &mut redis::Connection, name: &str) -> u32 {
 
 /// Reads on this many threads. Returns `None` if a stalled machine may have cost the store its
 /// connection, in which case the test must start again.
-fn read_at_full_server(store: &Arc<dyn Store>, threads: usize) -> Option<()> {
+fn read_at_full_server(store: &dyn Store, threads: usize) -> Option<()> {
     let start = Instant::now();
-    let results = concurrently(threads, |_| read(&**store, soon()));
+    let results = concurrently(threads, |_| read(store, soon()));
     let Some(error) = results.into_iter().find_map(Result::err) else { return Some(()) };
     assert!(start.elapsed() >= REUSED_READ_TIMEOUT, "the connection should be shared: {error}");
     None
 }
 
 /// Keeps reading on many threads until a full server has rejected another connection.
-fn serve_burst(store: &Arc<dyn Store>, operator: &mut redis::Connection) -> Option<()> {
+fn serve_burst(store: &dyn Store, operator: &mut redis::Connection) -> Option<()> {
     let before = info(operator, "rejected_connections");
     eventually_slow("a rejected connection", || {
         let served = read_at_full_server(store, 16);
         (served.is_none() || info(operator, "rejected_connections") > before).then_some(served)
     })
+}
+
+/// The store must have no connection, because any failed login is repeated while another one answers.
+fn assert_waits_for_room(store: &dyn Store, operator: &mut redis::Connection) {
+    let before = info(operator, "rejected_connections");
+    thread::scope(|scope| {
+        let call = scope.spawn(|| read(store, soon()));
+        eventually_slow("a rejected connection", || {
+            (info(operator, "rejected_connections") > before).then_some(())
+        });
+        set_max_clients(operator, 30);
+        assert_eq!(call.join().expect("no panic"), Ok(()));
+    });
 }
 
 #[test]
@@ -78,7 +90,7 @@ fn burst_shares_the_connection_to_a_full_redis() {
         let store = store::open(&url).expect("a store");
         let mut operator = server.operator();
         set_max_clients(&mut operator, 1);
-        serve_burst(&store, &mut operator)
+        serve_burst(&*store, &mut operator)
     });
 }
 
@@ -88,33 +100,29 @@ fn call_waits_until_a_full_redis_has_room() {
     let store = without_connection(&url);
     let mut operator = server.operator();
     set_max_clients(&mut operator, 1);
-    thread::scope(|scope| {
-        let call = scope.spawn(|| read(&store, soon()));
-        eventually_slow("a rejected connection", || {
-            (info(&mut operator, "rejected_connections") > 0).then_some(())
-        });
-        set_max_clients(&mut operator, 30);
-        assert_eq!(call.join().expect("no panic"), Ok(()));
-    });
+    assert_waits_for_room(&store, &mut operator);
 }
 
 #[test]
 fn redis_counts_as_full_again_after_a_reply() {
     eventually_slow("a served burst", || {
         let (server, url) = start_redis(&["--maxclients", "30"]);
-        let store = store::open(&format!("{url}&max_connections=2")).expect("a store");
+        let store = RedisStore::open(&format!("{url}&max_connections=2")).expect("a store");
         let mut operator = server.operator();
         eventually_slow("two connections", || {
-            concurrently(16, |_| read(&*store, soon()).expect("the server has room"));
+            concurrently(16, |_| read(&store, soon()).expect("the server has room"));
             (info(&mut operator, "connected_clients") == 3).then_some(())
         });
         set_max_clients(&mut operator, 1);
         // A timeout breaks one of the two connections.
         server.freeze();
-        failed(read(&*store, Instant::now() + SHORT));
+        failed(read(&store, Instant::now() + SHORT));
         server.thaw();
         read_at_full_server(&store, 1)?;
-        serve_burst(&store, &mut operator)
+        serve_burst(&store, &mut operator)?;
+        // Changing the limit closes the store's connections.
+        assert_waits_for_room(&store.with_max_connections(16), &mut operator);
+        Some(())
     });
 }
 
