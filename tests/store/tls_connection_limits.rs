@@ -70,7 +70,7 @@ fn serve_burst(store: &dyn Store, operator: &mut redis::Connection) -> Option<()
     })
 }
 
-/// The store must have no connection, because any failed login is repeated while another one answers.
+/// The store must have no connection, because a broken login is repeated while another one answers.
 fn assert_waits_for_room(store: &dyn Store, operator: &mut redis::Connection) {
     let before = info(operator, "rejected_connections");
     thread::scope(|scope| {
