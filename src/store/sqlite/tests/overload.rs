@@ -70,6 +70,33 @@ fn settlement_does_not_wait_longer_for_a_stuck_writer() {
     assert!((0..3).any(ends_at_once));
 }
 
+#[test]
+fn late_writer_outlasts_another_connections_commit() {
+    const TIMEOUT: Duration = Duration::from_millis(800);
+    let (file, store) = store();
+    store.file.writer.keep_committing();
+    let other = rusqlite::Connection::open(&file.0).unwrap();
+    let outlasts = |number| {
+        let (writer, waiting) = store.file.writer.hold();
+        other.execute_batch("BEGIN IMMEDIATE").unwrap();
+        let deadline = Instant::now() + TIMEOUT;
+        thread::scope(|scope| {
+            let caller = scope.spawn(|| store.evict(&key(number), deadline));
+            while waiting() == 0 && !caller.is_finished() {
+                thread::yield_now();
+            }
+            // The caller becomes the writer before its deadline, and the lock is free after it.
+            thread::sleep(deadline.saturating_duration_since(Instant::now() + TIMEOUT / 4));
+            drop(writer);
+            thread::sleep(TIMEOUT / 2);
+            other.execute_batch("COMMIT").unwrap();
+            caller.join().unwrap().is_ok()
+        })
+    };
+    // On a loaded machine, either release may come too late.
+    assert!((0..5).any(outlasts));
+}
+
 impl Precondition for AtomicBool {
     fn holds(&self) -> bool {
         self.load(Ordering::Relaxed)
