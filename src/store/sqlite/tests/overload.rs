@@ -70,31 +70,44 @@ fn settlement_does_not_wait_longer_for_a_stuck_writer() {
     assert!((0..3).any(ends_at_once));
 }
 
+/// Returns whether a write succeeds that becomes the writer before its deadline, while another
+/// connection holds the write lock until shortly after that deadline.
+fn late_writer_succeeds(file: &TestFile, store: &SqliteStore) -> bool {
+    const TIMEOUT: Duration = Duration::from_millis(800);
+    let other = rusqlite::Connection::open(&file.0).unwrap();
+    let (writer, waiting) = store.file.writer.hold();
+    other.execute_batch("BEGIN IMMEDIATE").unwrap();
+    let deadline = Instant::now() + TIMEOUT;
+    thread::scope(|scope| {
+        let caller = scope.spawn(|| store.evict(&key(0), deadline));
+        while waiting() == 0 && !caller.is_finished() {
+            thread::yield_now();
+        }
+        thread::sleep(deadline.saturating_duration_since(Instant::now() + TIMEOUT / 4));
+        drop(writer);
+        thread::sleep(TIMEOUT / 2);
+        other.execute_batch("COMMIT").unwrap();
+        caller.join().unwrap().is_ok()
+    })
+}
+
 #[test]
 fn late_writer_outlasts_another_connections_commit() {
-    const TIMEOUT: Duration = Duration::from_millis(800);
     let (file, store) = store();
     store.file.writer.keep_committing();
-    let other = rusqlite::Connection::open(&file.0).unwrap();
-    let outlasts = |number| {
-        let (writer, waiting) = store.file.writer.hold();
-        other.execute_batch("BEGIN IMMEDIATE").unwrap();
-        let deadline = Instant::now() + TIMEOUT;
-        thread::scope(|scope| {
-            let caller = scope.spawn(|| store.evict(&key(number), deadline));
-            while waiting() == 0 && !caller.is_finished() {
-                thread::yield_now();
-            }
-            // The caller becomes the writer before its deadline, and the lock is free after it.
-            thread::sleep(deadline.saturating_duration_since(Instant::now() + TIMEOUT / 4));
-            drop(writer);
-            thread::sleep(TIMEOUT / 2);
-            other.execute_batch("COMMIT").unwrap();
-            caller.join().unwrap().is_ok()
-        })
-    };
     // On a loaded machine, either release may come too late.
-    assert!((0..5).any(outlasts));
+    assert!((0..5).any(|_| late_writer_succeeds(&file, &store)));
+}
+
+#[test]
+fn late_writer_gets_no_time_for_a_commit_before_its_wait() {
+    let (file, store) = store();
+    let times_out = |_| {
+        store.evict(&key(0), soon()).unwrap();
+        !late_writer_succeeds(&file, &store)
+    };
+    // On a loaded machine, the writer may not run until the lock is free.
+    assert!((0..3).any(times_out));
 }
 
 impl Precondition for AtomicBool {
