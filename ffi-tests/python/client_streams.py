@@ -19,10 +19,13 @@ from httpx_library import httpx, once_httpx
 
 import onceflight.requests
 from onceflight._client.shared import SharedRequest
+from onceflight.client import wish
 
-EVENTS, LINES = "text/event-stream", "application/x-ndjson"
+EVENTS, LINES, JSON = "text/event-stream", "application/x-ndjson", "application/json"
 HEAD = b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n"
 LONG = 3600
+SDK_HEADERS = {"Anthropic-Version": "1", "X-Stainless-Lang": "python"}
+PROMPT = b'{"messages":[]}'
 
 
 def until(condition):
@@ -167,6 +170,39 @@ class Threads(StreamCase, unittest.TestCase):
             for chunks, chunk in product(both, (b"zip", b"")):
                 chunks.put(chunk)
             self.assertEqual(([b"".join(body) for body in bodies], len(self.server.received)), ([b"zip"] * 2, 2))
+
+    def test_unstreamed_prompts_of_anthropics_sdk_are_shared(self):
+        for open_stream in self.openers():
+            self.server.received.clear()
+            with ThreadPoolExecutor(3) as pool:
+                opening = [pool.submit(self.prompt, open_stream, "POST", SDK_HEADERS, PROMPT) for _ in range(3)]
+                until(lambda open_stream=open_stream: open_stream.table.stats().waiting == 2)
+                chunks = queue.Queue()
+                self.server.respond(200, chunks, content_type=JSON)
+                for chunk in b"[1,", b"2]", b"":
+                    chunks.put(chunk)
+                self.assertEqual([b"".join(each.result()[1]) for each in opening], [b"[1,2]"] * 3)
+            self.assertEqual(len(self.server.received), 1)
+
+    def test_other_streamed_reads_get_their_body_as_it_arrives(self):
+        reads = [
+            ("GET", SDK_HEADERS, PROMPT, JSON),
+            ("POST", {"Anthropic-Version": "1"}, PROMPT, JSON),
+            ("POST", SDK_HEADERS, b'{"stream":true}', JSON),
+            ("POST", SDK_HEADERS, PROMPT, "application/zip"),
+        ]
+        for method, headers, body, kind in reads:
+            for open_stream in self.openers():
+                (chunks := self.stream(kind)).put(b"[1,")
+                response, arriving = self.prompt(open_stream, method, headers, body)
+                self.assertEqual(next(arriving), b"[1,")
+                chunks.put(b"")
+                response.close()
+
+    def prompt(self, open_stream, method, headers, body):
+        body_argument = "content" if open_stream.__name__ == "by_httpx" else "data"
+        with wish(reads=True):
+            return open_stream(method, headers=headers, **{body_argument: body})
 
 
 class Unchunked(unittest.TestCase):
