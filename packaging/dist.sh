@@ -15,6 +15,8 @@ dist=$built/dist
 host=$(rustc --print host-tuple)
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
 max_program_bytes=15000000
+# Fat LTO keeps the program within that limit. It takes longer, so builds from source use thin LTO.
+export CARGO_PROFILE_RELEASE_LTO=fat
 oldest_glibc=2.28
 tools=$built/zig
 work=$(mktemp -d)
