@@ -1,5 +1,7 @@
 //! Batches: each key gets the outcome of a single call, in few store calls.
 
+mod counted;
+
 use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,12 +10,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use onceflight::idempotency::{Begin, Builder, Lead};
-use onceflight::store::{
-    Claim, Claimed, Completion, Held, MemoryStore, News, Record, RecordId, RecordKey, Release,
-    Settled, Store, Token,
-};
+use onceflight::store::{Claim, Claimed, Completion, Held, MemoryStore, Settled};
 use onceflight::{Error, ErrorKind, IdempotencyTable, Outcome, Response, Role};
 
+use self::counted::Counted;
 use crate::flaky::{Fault, Flaky, Operation};
 use crate::harness::*;
 
@@ -33,6 +33,7 @@ suite!(
     batch_completion_notifies_a_remote_watcher;
     alone:
     leases_are_renewed_together,
+    batch_postpones_its_heartbeat_during_its_completion,
 );
 
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
@@ -295,6 +296,31 @@ fn leases_are_renewed_together(world: &World) {
     assert_eq!(keys.map(|key| store.record(&key).lease_left.unwrap() > 2 * LONG), [true, false]);
 }
 
+/// In an overload, each completion waits in a queue. A heartbeat for each would lengthen that queue.
+fn batch_postpones_its_heartbeat_during_its_completion(world: &World) {
+    const LEASE: Duration = Duration::from_secs(3);
+    let store = Counted::wrap(world);
+    let table = options(world).lease(LEASE).over(store.clone()).unwrap();
+    let is_postponed = |round| {
+        let keys = [0, 1].map(|number| format!("{round} {number}"));
+        let renewals =
+            || store.renewed.load(Ordering::Relaxed) + store.renewed_alone.load(Ordering::Relaxed);
+        let before = renewals();
+        let start = Instant::now();
+        thread::scope(|scope| {
+            let completions = store.completions.lock();
+            let batch = scope.spawn(|| table.run_many(&keys, responses));
+            eventually("a renewal", || (renewals() > before).then_some(()));
+            let renewed_after = start.elapsed();
+            drop(completions);
+            assert_roles(&batch.join().unwrap(), &keys, Role::Led);
+            renewed_after >= LEASE / 2
+        })
+    };
+    // On a loaded machine, the first heartbeat may be due before the completion has begun.
+    assert!((0..3).any(is_postponed));
+}
+
 /// Two threads in each of two processes list their keys in different orders, which could deadlock.
 fn overlapping_batches_execute_each_key_once(world: &World) {
     let (tables, keys, done) = ([table(world), table(world)], names(200), Mutex::new(Vec::new()));
@@ -500,84 +526,4 @@ fn locked_key_is_skipped_by_a_batch_claim() {
 
 fn has_batch_operations(world: &World) -> bool {
     !matches!(world.backend.name, "memory" | "memcached")
-}
-
-/// A store that counts the calls of a table.
-#[derive(Debug)]
-struct Counted {
-    store: Arc<dyn Store>,
-    /// The number of claims, completions, reads and evictions of a single key.
-    singles: AtomicUsize,
-    /// The number of lease renewals.
-    renewed: AtomicUsize,
-    renewed_alone: AtomicUsize,
-    /// Whether batch calls are applied but lose their replies.
-    loses: bool,
-}
-
-impl Counted {
-    fn new() -> Self {
-        let (singles, renewed, renewed_alone) = Default::default();
-        Self { store: Arc::new(MemoryStore::new()), singles, renewed, renewed_alone, loses: false }
-    }
-
-    fn wrap(world: &World) -> Arc<Self> {
-        Arc::new(Self { store: world.another().0, ..Self::new() })
-    }
-
-    fn response<T>(&self, response: Result<T, Error>) -> Result<T, Error> {
-        if self.loses { Err(Error::store("the response was lost")) } else { response }
-    }
-}
-
-/// Defines methods that forward to the wrapped store.
-macro_rules! passed_on {
-    ($($name:ident($($argument:ident: $type:ty),*) -> $response:ty $(, $count:ident)?;)+) => {$(
-        fn $name(&self, $($argument: $type,)* at: Instant) -> Result<$response, Error> {
-            $(self.$count.fetch_add(1, Ordering::Relaxed);)?
-            self.store.$name($($argument,)* at)
-        }
-    )+};
-}
-
-impl Store for Counted {
-    passed_on! {
-        claim(key: &RecordKey, claim: &Claim<'_>) -> Claimed, singles;
-        complete(key: &RecordKey, held: Held, with: &Response, ttl: Duration) -> Settled, singles;
-        renew(key: &RecordKey, held: Held, lease: Option<Duration>) -> Settled, renewed_alone;
-        checkpoint(key: &RecordKey, held: Held, data: &[u8]) -> Settled;
-        release(key: &RecordKey, held: Held, how: Release) -> Settled;
-        withdraw(key: &RecordKey, token: Token) -> ();
-        forget(key: &RecordKey) -> bool;
-        read(key: &RecordKey) -> Option<Record>, singles;
-        read_many(keys: &[&RecordKey]) -> Vec<Option<Record>>;
-        list(scope: &[u8], after: Option<RecordId>, max: usize) -> Vec<Record>;
-        evict(key: &RecordKey) -> bool, singles;
-        evict_many(keys: &[&RecordKey]) -> Vec<bool>;
-        purge(max: usize) -> usize;
-        listen() -> Box<dyn News>;
-    }
-
-    fn claim_many(
-        &self,
-        claims: &[(&RecordKey, Claim<'_>)],
-        at: Instant,
-    ) -> Result<Vec<Option<Claimed>>, Error> {
-        self.response(self.store.claim_many(claims, at))
-    }
-
-    fn renew_many(
-        &self,
-        leads: &[(&RecordKey, Held)],
-        lease: Option<Duration>,
-        at: Instant,
-    ) -> Result<Vec<bool>, Error> {
-        let renewed = self.store.renew_many(leads, lease, at)?;
-        self.renewed.fetch_add(renewed.iter().filter(|it| **it).count(), Ordering::Relaxed);
-        Ok(renewed)
-    }
-
-    fn complete_many(&self, all: &[Completion<'_>], at: Instant) -> Result<Vec<bool>, Error> {
-        self.response(self.store.complete_many(all, at))
-    }
 }
