@@ -25,7 +25,7 @@ EVENTS, LINES, JSON = "text/event-stream", "application/x-ndjson", "application/
 HEAD = b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n"
 LONG = 3600
 SDK_HEADERS = {"Anthropic-Version": "1", "X-Stainless-Lang": "python"}
-PROMPT = b'{"messages":[]}'
+PROMPT = b'{"messages":[{"input":{"stream":true}}]}'
 
 
 def until(condition):
@@ -188,7 +188,8 @@ class Threads(StreamCase, unittest.TestCase):
         reads = [
             ("GET", SDK_HEADERS, PROMPT, JSON),
             ("POST", {"Anthropic-Version": "1"}, PROMPT, JSON),
-            ("POST", SDK_HEADERS, b'{"stream":true}', JSON),
+            ("POST", SDK_HEADERS, b'{"stream": true}', JSON),
+            ("POST", SDK_HEADERS, b"--a file", JSON),
             ("POST", SDK_HEADERS, PROMPT, "application/zip"),
         ]
         for method, headers, body, kind in reads:

@@ -296,7 +296,7 @@ fn leases_are_renewed_together(world: &World) {
     assert_eq!(keys.map(|key| store.record(&key).lease_left.unwrap() > 2 * LONG), [true, false]);
 }
 
-/// In an overload, each completion waits in a queue. A heartbeat for each would lengthen that queue.
+/// In an overload, each completion waits in a queue, which a heartbeat for each would lengthen.
 fn batch_postpones_its_heartbeat_during_its_completion(world: &World) {
     const LEASE: Duration = Duration::from_secs(3);
     let store = Counted::wrap(world);

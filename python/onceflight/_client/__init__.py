@@ -7,11 +7,13 @@ When the head of the leader's response arrives, ``_send_for_all`` in ``attempts`
 | the response | who reads its body | followers |
 |-|-|-|
 | is an event stream (for a GET, a ``public`` one) | ``fanout.Source``, for all callers | read the same stream |
-| answers a read-only request, and its caller streams it | that caller | send their own requests |
+| answers a read-only request, and its caller streams it (2) | that caller | send their own requests |
 | is short, is not streamed, or may cause a retry | the sender, before it returns | get it immediately |
 | is any other response | the caller, or ``read_ahead`` (1) | get it when it is complete |
 
 (1) ``read_ahead`` reads the body if the request has followers, or is sent by a separate thread or task (``detached``).
+
+(2) A response that ``is_read_whole_by_sdk`` counts as not streamed.
 
 HTTPower, an HTTP client for Elixir, merges all equal requests. By default, this package merges writes only for one
 identified visitor (see ``visitors``), because equal bytes do not prove a double click. Two people's carts may be equal
