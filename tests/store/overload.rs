@@ -277,15 +277,21 @@ mod granted_request {
 
 #[test]
 fn busy_node_of_a_cluster_is_not_suspected_of_a_failover() {
-    const PAGE_SIZE: usize = 4 << 20;
-    const TIMEOUT: Duration = Duration::from_millis(30);
+    const PAGE_SIZE: usize = 512 << 10;
+    /// A node counts as busy only if it replies during a call's wait. The queue's speed depends on
+    /// the machine, so the timeout is a fraction of the time that a whole call has taken.
+    const TIMEOUT_DIVISOR: u32 = 8;
     let (members, url) = cluster(3, 0);
     let client = Client(store::open(&format!("{url}?max_connections=1")).unwrap());
     let held = client.lead(&page(), &claim()).held;
     assert_eq!(client.complete(&page(), held, &vec![0; PAGE_SIZE], LONG), Settled::Done);
     // A call refreshes the slot map if its node is suspected.
-    let statistics_after_a_call = || {
+    let timed_call = || {
+        let start = Instant::now();
         client.read(&page());
+        start.elapsed()
+    };
+    let cluster_statistics = || {
         let statistics = members.iter().map(|member| member.query::<String>("INFO commandstats"));
         let statistics = statistics.collect::<String>();
         let lines = statistics.lines().filter(|line| line.starts_with("cmdstat_cluster"));
@@ -293,9 +299,11 @@ fn busy_node_of_a_cluster_is_not_suspected_of_a_failover() {
     };
     with_readers(&*client.0, |_| {
         let is_refreshed = (0..ATTEMPTS).find_map(|_| {
-            let before = statistics_after_a_call();
-            client.0.read(&page(), Instant::now() + TIMEOUT).err().filter(is_busy)?;
-            Some(statistics_after_a_call() != before)
+            let timeout = timed_call() / TIMEOUT_DIVISOR;
+            let before = cluster_statistics();
+            client.0.read(&page(), Instant::now() + timeout).err().filter(is_busy)?;
+            timed_call();
+            Some(cluster_statistics() != before)
         });
         assert_eq!(is_refreshed, Some(false));
     });
