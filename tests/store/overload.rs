@@ -285,12 +285,6 @@ fn busy_node_of_a_cluster_is_not_suspected_of_a_failover() {
     let client = Client(store::open(&format!("{url}?max_connections=1")).unwrap());
     let held = client.lead(&page(), &claim()).held;
     assert_eq!(client.complete(&page(), held, &vec![0; PAGE_SIZE], LONG), Settled::Done);
-    // A call refreshes the slot map if its node is suspected.
-    let timed_call = || {
-        let start = Instant::now();
-        client.read(&page());
-        start.elapsed()
-    };
     let cluster_statistics = || {
         let statistics = members.iter().map(|member| member.query::<String>("INFO commandstats"));
         let statistics = statistics.collect::<String>();
@@ -299,10 +293,13 @@ fn busy_node_of_a_cluster_is_not_suspected_of_a_failover() {
     };
     with_readers(&*client.0, |_| {
         let is_refreshed = (0..ATTEMPTS).find_map(|_| {
-            let timeout = timed_call() / TIMEOUT_DIVISOR;
+            let start = Instant::now();
+            client.read(&page());
+            let timeout = start.elapsed() / TIMEOUT_DIVISOR;
             let before = cluster_statistics();
             client.0.read(&page(), Instant::now() + timeout).err().filter(is_busy)?;
-            timed_call();
+            // The next call refreshes the slot map if its node is suspected.
+            client.read(&page());
             Some(cluster_statistics() != before)
         });
         assert_eq!(is_refreshed, Some(false));
