@@ -2,7 +2,7 @@
 # Builds this checkout and the previous release with optimisation, and fails if a call has become slower: guard.sh
 set -euo pipefail
 cd "$(dirname "$0")/.."
-release=4992602c
+release=9efe5706
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 previous=$target/guard-$release
 

@@ -3,7 +3,7 @@
 # the Rust adapter for `run.py --previous CHECKOUT`. The release has its own target directory, because its C library has
 # the same file name as the current one.
 set -euo pipefail
-release=4992602c
+release=9efe5706
 checkout=$(realpath -m "${1:?pass the directory to build in}")
 cd "$(dirname "$0")/../.."
 if ! git cat-file -e "$release^{commit}" 2>/dev/null; then

@@ -8,6 +8,7 @@ import json
 import os
 import re
 import signal
+import sqlite3
 import subprocess
 import threading
 import unittest
@@ -27,6 +28,11 @@ CART = {"Cookie": "cart=ada"}
 SESSION = ["--caller-cookie", "sid"]
 MISSING_COMMAND = "/no/such/command"
 NOT_FOUND = 127
+RANDOM_KEYS = ["6f1c0a5293be4d07a1c40e5b7d28f936", "6F1C0A5293BE4D07A1C40E5B7D28F937", "01KEJ3V9QZ7M2X4TGH8RWD5NPA"]
+"""Two UUIDs without hyphens, and a ULID."""
+RANDOM_KEY_SENDERS = [([], ADA), ([], LOGIN), ([], {}), (SESSION, {"Cookie": "sid=bob; theme=dark"})]
+"""The proxy's flags and the caller's headers for each order with one of those keys."""
+MARKER_SCOPE = b"\0onceflight: formats"
 
 
 def uuid(number: int) -> str:
@@ -175,6 +181,19 @@ def write_orders_with_old_names(store: Sqlite) -> None:
         assert old.order(uuid(10), LOGIN) == old.order("15", LOGIN) == "201 old"
 
 
+def write_orders_with_random_keys(store: Sqlite) -> None:
+    for number, (flags, caller) in enumerate(RANDOM_KEY_SENDERS):
+        with proxy(store, b"#%02d" % number, *flags) as old:
+            for key in RANDOM_KEYS:
+                assert old.order(key, caller) == f"201 #{number:02}"
+
+
+def markers(store: Sqlite) -> list[tuple[bytes, bytes]]:
+    """Returns the ID and the key of the record which says that the store was empty at its first request."""
+    with closing(sqlite3.connect(store.path)) as database:
+        return database.execute("SELECT id, key FROM onceflight_records WHERE scope = ?", [MARKER_SCOPE]).fetchall()
+
+
 def write(release: str) -> None:
     with closing(Sqlite()) as store:
         client_id = write_orders(store)
@@ -185,6 +204,9 @@ def write(release: str) -> None:
                 write_orders_of_guests(store)
         if release == "4992602":
             write_orders_with_old_names(store)
+        if release == "9efe570":
+            write_orders_with_random_keys(store)
+            assert markers(store)
         store.save(f"{release}/proxy", client_id=client_id)
     if release != "d6d4f8b":  # It had no command `run`.
         with closing(Sqlite()) as store:
@@ -302,6 +324,10 @@ class JobsOfA46b73a(JobsOf82f168f):
 
 class JobsOf4992602(JobsOf82f168f):
     fixture = "4992602/jobs"
+
+
+class JobsOf9efe570(JobsOf82f168f):
+    fixture = "9efe570/jobs"
 
 
 class Orders(Case):
@@ -438,6 +464,25 @@ class OrdersOf4992602(OrdersOfCcb6520):
         with proxy(self.store, b"new", *SESSION) as new:
             for key in (uuid(10), "15"):
                 self.assertEqual(new.order(key, LOGIN), "201 old")
+
+
+class OrdersOf9efe570(OrdersOfCcb6520):
+    """That release marked a new store, and named hex UUIDs and ULIDs like any key that isn't unique."""
+
+    fixture = "9efe570/proxy"
+
+    def test_new_store_gets_the_same_marker(self) -> None:
+        with closing(Sqlite()) as store:
+            # With this flag, the proxy writes the marker before it listens.
+            with proxy(store, b"new", *SESSION) as new:
+                self.assertEqual(new.order("7", LOGIN), "201 new")
+            self.assertEqual(markers(store), markers(self.store))
+
+    def test_each_caller_of_a_random_key_receives_its_own_response(self) -> None:
+        for number, (flags, caller) in enumerate(RANDOM_KEY_SENDERS):
+            with proxy(self.store, b"new", *flags) as new:
+                for key in RANDOM_KEYS:
+                    self.assertEqual(new.order(key, caller), f"201 #{number:02}")
 
 
 class OrdersOfD6d4f8b(Orders):

@@ -107,3 +107,7 @@ class ReadersOfA46b73a(Readers):
 
 class ReadersOf4992602(Readers):
     fixture = "4992602/readers"
+
+
+class ReadersOf9efe570(Readers):
+    fixture = "9efe570/readers"
