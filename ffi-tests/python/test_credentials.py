@@ -332,6 +332,19 @@ def test_a_guest_whose_load_balancer_cookie_has_changed(tmp_path, app, digests, 
         assert (shop.buy(client, None, key, GUEST_COOKIES), shop.sales) == (REPLAY, 1)
 
 
+@ONCE_APPS
+@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize(("digests", "for_others"), [("all", WITHHELD), ("basic", REPLAY)])
+def test_a_user_from_a_login_gateway(tmp_path, app, policy, digests, for_others):
+    """A record without a digest of the gateway's headers must still reach its own user."""
+    shop = Shop(tmp_path, None, "X-Forwarded-User")
+    with app(shop, POLICIES[policy]) as client:
+        with storing(digests):
+            assert shop.buy(client, "ada", cookies=GUEST_COOKIES) == VOUCHER
+        results = [shop.buy(client, user, cookies=GUEST_COOKIES) for user in ("bob", None, "ada")]
+    assert (results, shop.sales) == ([for_others, for_others, REPLAY], 1)
+
+
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("unchecked_step", [None, "store", "replay"])
 def test_a_cleared_session_admits_no_stranger(tmp_path, policy, unchecked_step):
@@ -394,7 +407,7 @@ def test_stored_digests_keep_their_values_and_order(tmp_path):
     with partner_app(shop, {}) as client, mock.patch.object(Reader, "digests", record_digests):
         shop.buy(client, "ada", RANDOM_KEY, GUEST_COOKIES)
     assert stored[:3] == BASIC_DIGESTS
-    assert [digest.partition(":")[0] for digest in stored[3:]] == ["guest", "user"]
+    assert [digest.partition(":")[0] for digest in stored[3:]] == ["gateway", "guest", "user"]
 
 
 @pytest.mark.parametrize("app", [flask_app, fastapi_app, django_app])

@@ -8,7 +8,7 @@ A few formats need no code of their own, because they only lack something:
 | Data | Written by | Lacks | Read in |
 |-|-|-|-|
 | the attempt count of ``@once`` | 0.1.1 | the release time | ``_once/attempts`` |
-| the reader digests of ``@once`` | 0.1.1 and 0.1.2 | some digests with a prefix | ``_once/readers`` |
+| the reader digests of ``@once`` | 0.1.1 to 0.2.0 | some digests with a prefix | ``_once/readers`` |
 | a pickled ``requests`` adapter | 0.1.0 | its ``Coalesce`` | ``requests`` |
 """
 
