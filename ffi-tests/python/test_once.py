@@ -55,13 +55,15 @@ class Lifecycle(Sqlite, unittest.TestCase):
         cursor = self.connection.execute(sql, values)
         return cursor.rowcount if cursor.description is None else cursor.fetchall()
 
-    def begin(self, key="k1", *, user=5, guest="", body=b"a=1", kind=FORM, token=None, **headers):
+    def begin(self, key="k1", *, user=5, guest="", body=b"a=1", kind=FORM, token=None, session_id="", **headers):
         policy = Policy(
             **{name: headers.pop(name) for name in ("only_database", "repeatable", "lock") if name in headers}
         )
         head = Head("POST", "https", "shop.example", "/pay", "", headers.get)
         caller = caller_of(user, guest, headers.get, None if isinstance(key, Route) else key, guest)
         request = NamedRequest(self.options, head, from_bytes(body, kind), caller, key, token, policy.lock)
+        if session_id:
+            request.link_to_session_cookie(session_id, key)
         work = Work(request, policy, self)
         work.wait_for_lead()
         if work.early_response is None:
@@ -109,6 +111,15 @@ class Lifecycle(Sqlite, unittest.TestCase):
         self.assertEqual(self.problem(key, user=None, body=b"a=2"), "carried-out", "after a logout")
         self.begin(key, user=6).settle(Answer(200, [], b"paid by 6"))
         self.assertEqual([self.begin(key, user=user).early_response.body for user in (5, 6)], [b"paid", b"paid by 6"])
+
+    def test_a_session_cookie_finds_its_record_after_unique_keys_is_set(self):
+        self.begin("k1", session_id="first").settle(PAID)
+        self.begin("k2", user=None, guest="second").settle(PAID)
+        self.options = Options(wait=0, unique_keys=True)
+        self.options.has_warned_no_user = True
+        self.assertEqual(self.begin("k1", session_id="first").early_response.body, b"paid")
+        self.assertEqual(self.problem("k1", user=None, session_id="first"), "carried-out")
+        self.assertEqual(self.problem("k2", user=None, session_id="second"), "carried-out")
 
     def test_a_released_or_blocked_uuid_applies_to_all_callers(self):
         key = str(uuid.uuid4())

@@ -5,12 +5,13 @@ of a charge is unknown, and must change once the application has seen that outco
 count of the finished attempts. The count changes only in the view's final transaction or in the transaction that
 settles the record. A superseded leader can commit neither of them.
 
-The scope ``ATTEMPTS`` has two kinds of row:
+The scope ``ATTEMPTS`` has three kinds of row:
 
 | key | body |
 |-|-|
 | ``salt`` | 16 random bytes, so that two databases derive different provider keys from the same order number |
 | the SHA-256 of the lock or key, in hex | the count, a *version* and a *release time*, separated by spaces |
+| ``alias``, a space, and the SHA-256 of an operation's alias | the key of the row with that operation's count |
 
 The version is random, and changes with each commit. The release time is the Unix time at which the last view gave up
 the lock, by the database's clock. A row may lack it.
@@ -50,15 +51,19 @@ class Attempts:
     is_overtaken = False
     """Whether ``load`` found that another view gave up the lock after ``checked_at``."""
 
-    def __init__(self, subject: Name, ttl: Optional[float] = None) -> None:
-        digest = hashlib.sha256(subject.scope + b"\n" + subject.key).hexdigest()
-        self._name, self._ttl = Name(ATTEMPTS, digest.encode()), ttl
+    def __init__(self, subject: Name, ttl: Optional[float] = None, alias: Optional[Name] = None) -> None:
+        """All attempts with the same ``alias`` use the ``subject`` of the first one."""
+        self._name = Name(ATTEMPTS, _digest(subject))
+        self._alias = alias
+        self._ttl = ttl
         self._salt, self._version = b"", uuid4().hex
 
     def read(self, records: Records, place: bytes = b"") -> Optional[bytes]:
         return records.get_row(self._name, place)
 
     def load(self, records: Records, lead: SqlLead) -> None:
+        if self._alias is not None:
+            self._resolve_alias(records, lead, _digest(self._alias))
         self.stored = self.read(records)
         while (salt := records.get_row(SALT)) is None:
             # A row can only be replaced with the token that wrote it, and each lead has its own token. If two requests
@@ -67,6 +72,14 @@ class Attempts:
         self._salt = salt
         # A slow reply can only cause a false alarm, so a second reading of the clock has to confirm the first.
         self.is_overtaken = self._was_released_after_checks(records) and self._was_released_after_checks(records)
+
+    def _resolve_alias(self, records: Records, lead: SqlLead, alias_digest: bytes) -> None:
+        """Reading before writing is safe, because the record's own alias admits only one leader at a time."""
+        row = Name(ATTEMPTS, b"alias " + alias_digest)
+        if (first := records.get_row(row)) is not None:
+            self._name = Name(ATTEMPTS, first)
+        elif self._name.key != alias_digest:
+            records.put_row(row, lead, self._name.key, self._ttl)
 
     def _was_released_after_checks(self, records: Records) -> bool:
         """Compares two times by the database's clock, because the clocks of two workers may differ.
@@ -112,6 +125,10 @@ class Attempts:
     def _write(self, records: Records, lead: SqlLead, count_and_version: bytes, held_for: float) -> None:
         body = b"%s %.6f" % (count_and_version, records.now() + held_for)
         records.put_row(self._name, lead._replace(token=SHARED_TOKEN), body, self._ttl)
+
+
+def _digest(name: Name) -> bytes:
+    return hashlib.sha256(name.scope + b"\n" + name.key).hexdigest().encode()
 
 
 def _count_and_version(row: Optional[bytes]) -> bytes:
