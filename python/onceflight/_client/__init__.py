@@ -15,7 +15,7 @@ When the head of the leader's response arrives, ``_send_for_all`` in ``attempts`
 
 (2) A response that ``is_read_whole_by_sdk`` counts as not streamed.
 
-HTTPower, an HTTP client for Elixir, merges all equal requests. By default, this package merges writes only for one
-identified visitor (see ``visitors``), because equal bytes do not prove a double click. Two people's carts may be equal
-too, and dropping one of their orders would lose data silently.
+HTTPower, an HTTP client for Elixir, merges all equal requests. This package merges writes without a key only if the
+program asks for it, because equal bytes do not prove a double click. Two people's carts may be equal too, as may one
+person's two tickets, and dropping one of those orders would lose data silently.
 """
