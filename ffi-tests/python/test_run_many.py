@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import sqlite3
 import threading
 import unittest
 import uuid
+from collections import namedtuple
+from types import SimpleNamespace
 from typing import Any, Callable
 from unittest import mock
 
@@ -25,6 +28,13 @@ def doubled(keys: list[str]) -> list[str]:
 
 def never(keys: list[str]) -> list[str]:
     raise AssertionError(f"the work was done for {keys}")
+
+
+class Slotted:
+    __slots__ = ("id",)
+
+    def __init__(self, number: int) -> None:
+        self.id = number
 
 
 class Array:
@@ -65,6 +75,41 @@ class Cases:
         self.assertEqual(table.run_many(["b", "a"], by_key), ["bb", "aa"])
         self.assertEqual(table.run_many(["d", "c"], sorting(lambda keys: [None] * len(keys))), [None, None])
         self.assertEqual(table.run_many(["f", "e"], lambda keys: doubled([keys.pop(0), keys.pop(0)])), ["ff", "ee"])
+
+    def test_rows_in_another_order_are_rejected(self):
+        database = sqlite3.connect(":memory:")
+        self.addCleanup(database.close)
+        database.row_factory = sqlite3.Row
+        user = namedtuple("User", "name user_id")
+        for keys, rows in (
+            ([2, 1], [(1, "Ada"), (2, "Bob")]),
+            (["2", "1"], [{"id": 1}, {"id": 2}]),
+            ([2, 1], [SimpleNamespace(pk=1), SimpleNamespace(pk=2)]),
+            ([2, 1], [Slotted(1), Slotted(2)]),
+            ([2, 1], [user("Ada", 1), user("Bob", 2)]),
+            ([2, 1], database.execute("SELECT 'Ada', 1 AS id UNION ALL SELECT 'Bob', 2").fetchall()),
+            (["tea", "milk"], [(400, "milk"), (300, "tea")]),
+            ([70002, 70001], [{"number": 70001}, {"number": 70002}]),
+            ([("user", 2), ("user", 1)], [{"id": 1, "role": "user"}, {"id": 2, "role": "user"}]),
+        ):
+            with self.subTest(rows):
+                table = self.open(completed_ttl=60, scope=uuid.uuid4().hex)
+                self.assertRaisesRegex(ValueError, "another order.*dict", table.run_many, keys, lambda _: rows)
+                self.assertEqual(table.run_many(keys, lambda _: ["a", "b"]), ["a", "b"])
+
+    def test_results_that_mention_other_keys_are_accepted(self):
+        for results in (
+            [2, 1],
+            [(2,), (1,)],
+            [[2, 5], [1, 5]],
+            [{"stock": 2}, {"stock": 1}],
+            [{"deputy_id": 2, "id": 1}, {"deputy_id": 1, "id": 2}],
+            [{"id": 2}, None],
+            {1: {"id": 2}, 2: {"id": 1}},
+        ):
+            with self.subTest(results):
+                expected = list(results.values()) if isinstance(results, dict) else results
+                self.assertEqual(self.open(scope=uuid.uuid4().hex).run_many([1, 2], lambda _: results), expected)
 
     def test_nothing_happened_releases_only_a_single_key_batch(self):
         def decline(keys):
