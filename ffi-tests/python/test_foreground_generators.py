@@ -3,9 +3,12 @@
 import asyncio
 import gc
 import itertools
+import sqlite3
 import threading
 import unittest
 import weakref
+from contextlib import closing
+from types import SimpleNamespace
 
 from test_generators import LONG, Model, chat
 
@@ -29,6 +32,101 @@ def until_readers(table, count):
 def thread_ids(_):
     for _ in range(3):
         yield threading.get_ident()
+
+
+class Session:
+    is_open = True
+
+    def rollback(self):
+        self.is_open = False
+
+
+def report(holder, session):
+    for line in range(3):
+        yield line, session.is_open, threading.get_ident()
+
+
+def whole_report():
+    return [(line, True, threading.get_ident()) for line in range(3)]
+
+
+class Sessions(Sqlite, unittest.TestCase):
+    def decorate(self, table, fn=report, **options):
+        return dedupe(table, key=lambda *_, **__: "k", scope=self.key(), **options)(fn)
+
+    def test_generator_stops_with_the_caller_that_passed_a_session(self):
+        for table in (Table(completed_ttl=LONG), self.table()):
+            stream, session = self.decorate(table), Session()
+            next(stream(None, session=session))
+            session.rollback()
+            self.assertEqual(list(stream(None, Session())), whole_report())
+
+    def test_session_is_found_in_attributes(self):
+        class Service:
+            __slots__ = ("repository",)
+
+            @dedupe(Table())
+            def threads(self):
+                yield threading.get_ident()
+
+        class WeaklyReferableService(Service):
+            pass
+
+        with closing(sqlite3.connect(":memory:")) as connection:
+            for repository in (connection, connection.cursor(), SimpleNamespace(session=Session()), object()):
+                service = WeaklyReferableService()
+                service.repository = repository
+                with self.subTest(repository):
+                    self.assertEqual(next(service.threads()) == threading.get_ident(), type(repository) is not object)
+
+    def test_other_readers_do_not_continue_with_the_closed_session(self):
+        for table, background in itertools.product((Table(completed_ttl=LONG), self.table()), (None, False)):
+            stream, session = self.decorate(table, background=background), Session()
+            first, second = stream(None, session), stream(None, Session())
+            next(first)
+            next(second)
+            first.close()
+            session.rollback()
+            self.assertEqual(list(stream(None, Session())), whole_report())
+            self.assertRaisesRegex(Cancelled, "background=True", next, second)
+
+    def test_later_reader_may_leave(self):
+        stream = self.decorate(Table())
+        first = stream(None, Session())
+        items = [next(first)]
+        next(stream(None, Session()))
+        self.assertEqual([*items, *first], whole_report())
+
+    def test_generator_finishes_in_the_background_if_asked(self):
+        table = Table(completed_ttl=LONG)
+        next(self.decorate(table, background=True)(None, Session()))
+        until(lambda: table.stats().completed == 1)
+
+    def test_forget_closes_the_stream_without_a_session_argument(self):
+        stream, session = self.decorate(Table(completed_ttl=LONG)), Session()
+        session.rollback()
+        first = stream(None, session)
+        next(first)
+        stream.forget(None, None)
+        self.assertEqual(list(stream(None, Session())), whole_report())
+
+    def test_async_generator_stops_with_its_session(self):
+        async def lines(session):
+            for _ in range(2):
+                yield session.is_open
+
+        async def main():
+            stream, session = self.decorate(Table(completed_ttl=LONG), lines), Session()
+            first, second = stream(session), stream(Session())
+            await first.__anext__()
+            await second.__anext__()
+            await first.aclose()
+            session.rollback()
+            with self.assertRaises(Cancelled):
+                await second.__anext__()
+            return [line async for line in stream(Session())]
+
+        self.assertEqual(asyncio.run(main()), [True, True])
 
 
 class Threads(Sqlite, unittest.TestCase):

@@ -142,6 +142,51 @@ class Store(Sqlite, Cases, unittest.TestCase):
         elsewhere.forget("tea")
         self.assertEqual(price("tea", currency="EUR"), 1)
 
+    def test_forget_without_a_ttl_reaches_a_spelling_that_only_another_table_has_used(self):
+        def many_defaults(product, currency="EUR", tax=True, size=1, colour=None, gift=False):
+            pass
+
+        for declared in (signature, many_defaults):
+            table, calls, later = self.table(), [], []
+
+            @functools.wraps(declared)
+            def fetch(*args, **kwargs):
+                calls.append(None)
+                if len(calls) > 1:
+                    return "new"
+                elsewhere.forget("tea")
+                later.append(Thread(price, *args, **kwargs))
+                until(lambda: len(calls) > 1 or table.stats().waiting)
+                return "old"
+
+            price, elsewhere = dedupe(table, scope="price", ttl=0)(fetch), self.decorate(fetch, ttl=0)
+            self.assertEqual([price("tea", currency="EUR", tax=True), later[0].result()], ["old", "new"])
+
+    def test_statistics_do_not_count_generations(self):
+        for function, get in each_kind(lambda function: function):
+            table = self.table()
+            price = dedupe(table, scope=self.key(), ttl=LONG)(function)
+            for _ in range(3):
+                get(price, {"tax": True})
+            stats = table.stats()
+            self.assertEqual((stats.leads, stats.shared, stats.replayed), (1, 0, 2))
+
+    def test_async_hits_start_no_thread(self):
+        @functools.wraps(signature)
+        async def fetch(*_, **__):
+            return 350
+
+        async def main():
+            table = self.table()
+            price = dedupe(table, scope="price", ttl=LONG)(fetch)
+            await price("tea", tax=True)
+            with mock.patch("threading.Thread.start", side_effect=AssertionError):
+                self.assertEqual(await asyncio.gather(*(price("tea", tax=True) for _ in range(50))), [350] * 50)
+            stats = table.stats()
+            self.assertEqual((stats.leads, stats.shared + stats.replayed), (1, 50))
+
+        asyncio.run(main())
+
     def wait_for_ttl(self, seconds):
         table = self.table()
         table.run("timer", str, ttl=seconds)
