@@ -1,9 +1,11 @@
 //! Timeouts measure inactivity, so a transfer on a slow network may outlast its deadline.
 
+use std::thread;
 use std::time::{Duration, Instant};
 
 use onceflight::IdempotencyTable;
 use onceflight::store::{Response, Settled};
+use test_support::polling::wait_until;
 use test_support::proxy::Proxy;
 
 use crate::deadlines::ProxiedStore;
@@ -12,6 +14,7 @@ use crate::harness::*;
 suite!(proxied: alone:
     progress_extends_the_deadline,
     stalled_transfer_ends_the_call,
+    downloads_do_not_hold_up_a_heartbeat,
     retries_through_slow_tunnel_get_longer_timeouts,
 );
 
@@ -46,6 +49,31 @@ fn stalled_transfer_ends_the_call(world: &World) {
     let held = line.store.lead(&key, &claim()).held;
     line.all(Proxy::freeze);
     failed(line.store.0.complete(&key, held, &photo(), LONG, in_a_second()));
+}
+
+fn downloads_do_not_hold_up_a_heartbeat(world: &World) {
+    const DOWNLOADS: usize = 4;
+    let line = ProxiedStore::to(world);
+    let report = world.key("report");
+    let held = line.store.lead(&report, &claim()).held;
+    let response = Response::new(200, &vec![7; 6 * Proxy::SLOW]);
+    assert_eq!(
+        line.store.0.complete(&report, held, &response, LONG, Instant::now() + LONG),
+        Ok(Settled::Done)
+    );
+    let job = world.key("job");
+    let held = line.store.lead(&job, &claim()).held;
+    line.all(Proxy::slow_down);
+    let connections = || line.proxies.iter().map(Proxy::connections).sum::<usize>();
+    thread::scope(|scope| {
+        let download = || line.store.0.read(&report, Instant::now() + LONG);
+        let downloads: Vec<_> = (0..DOWNLOADS).map(|_| scope.spawn(download)).collect();
+        wait_until("each download has a connection", || connections() >= DOWNLOADS);
+        assert_eq!(line.store.renew(&job, held, Some(LONG)), Settled::Done);
+        let is_first = !downloads.iter().any(thread::ScopedJoinHandle::is_finished);
+        line.all(Proxy::close);
+        assert!(is_first, "the heartbeat has waited for a download");
+    });
 }
 
 /// The sender cannot observe the progress of this transfer.

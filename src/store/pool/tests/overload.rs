@@ -58,7 +58,7 @@ fn slot_without_a_connection_goes_to_a_call_with_time_to_connect() {
     let join = |seconds| waiters.join(Instant::now() + Duration::from_secs(seconds), false, None);
     let queue = [0, 0, 3600, 7200, 10_800].map(join);
     for (must_connect, index) in [(false, 0), (true, 4), (false, 1), (true, 2)] {
-        assert!(Arc::ptr_eq(&waiters.pop_next(must_connect).unwrap(), &queue[index]));
+        assert!(Arc::ptr_eq(&waiters.pop_next(must_connect, true).unwrap(), &queue[index]));
     }
 }
 
@@ -67,7 +67,7 @@ fn overtakes(priority: Priority, deadline: Instant) -> bool {
     let mut waiters = Waiters::default();
     waiters.join(test_deadline() + SHORT, false, None);
     let second = call_context::with_priority(priority, || waiters.join(deadline, false, None));
-    Arc::ptr_eq(&waiters.pop_next(false).unwrap(), &second)
+    Arc::ptr_eq(&waiters.pop_next(false, true).unwrap(), &second)
 }
 
 #[test]
@@ -94,11 +94,11 @@ fn settlement_overtakes_after(earlier_deadline: Instant) -> bool {
     drop(numbered(1).get(deadline).unwrap());
     let mut waiters = Waiters::default();
     waiters.join(earlier_deadline, false, None);
-    waiters.pop_next(false);
+    waiters.pop_next(false, true);
     waiters.join(deadline + SHORT, false, None);
     let second =
         call_context::with_priority(LATE_SETTLEMENT, || waiters.join(deadline, false, None));
-    Arc::ptr_eq(&waiters.pop_next(false).unwrap(), &second)
+    Arc::ptr_eq(&waiters.pop_next(false, true).unwrap(), &second)
 }
 
 #[test]
