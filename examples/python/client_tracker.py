@@ -44,7 +44,7 @@ class ClientTracker:
 
     def record_response(self, client_id, seq, response):
         try:
-            kept = typed_json.dumps((response, b""))  # beside bytes, a dict's keys keep their types
+            kept = typed_json.dumps((response, b""))
         except Exception as error:  # it was executed
             kept = typed_json.dumps((None, str(error).encode()))
         request, now_ms = self._request(client_id, seq), self._now_ms()

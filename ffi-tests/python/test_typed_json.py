@@ -14,13 +14,14 @@ from collections import Counter, OrderedDict, namedtuple
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from fractions import Fraction
-from pathlib import Path
+from pathlib import Path, PureWindowsPath
 from typing import Generic, List, NamedTuple, TypeVar
 from unittest import mock
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from onceflight import dedupe, typed_json
+from onceflight._values import classes
 
 from stores import Sqlite
 
@@ -43,6 +44,13 @@ class Instant(datetime):
         return self.nanoseconds == getattr(other, "nanoseconds", 0) and super().__eq__(other)
 
     __hash__ = datetime.__hash__
+
+
+class Form(dict):
+    """Imitates the form data of Django and Werkzeug, whose items are only one of the values for each name."""
+
+    def items(self):
+        return [(name, values[-1]) for name, values in super().items()]
 
 
 class Colour(enum.Enum):
@@ -120,6 +128,12 @@ TYPED = [
     {date(2026, 1, 2): "a", ("b", 1): UUID(int=8)},
     {"!set": [1, Decimal(1)], "b": {"!x": {1}}},
     {"": Decimal(1)},
+    {7: 12, None: 2.5, True: "a"},
+    [{"status": Status.PAID, "size": Size.SMALL}],
+    {Status.PAID: 1},
+    ({1: "a"}, Status.PAID),
+    {1: (2,), "!a": 3},
+    datetime(2026, 3, 29, 2, 30, tzinfo=PARIS),  # The clocks skip this time.
 ]
 PLAIN = [None, True, 1, 1.5, "ü!", "!", "!{}", [1, [2]], {"a": {"b": None}}, {"!set": [1]}, {}, "\ud800"]
 
@@ -132,17 +146,40 @@ class Values(unittest.TestCase):
                 self.assertEqual((read, repr(read)), (value, repr(value)))
 
     def test_plain_json_is_written_unchanged(self):
-        for value in [*PLAIN, {1: "a", None: 2.5}, {"status": Status.PAID, "size": Size.SMALL}]:
+        for value in [*PLAIN, Counter("a"), {"!note": Counter("a")}, [enum.IntEnum("Local", "A").A]]:
             self.assertEqual(typed_json.dumps(value), json.dumps(value))
             self.assertEqual(typed_json.loads(json.dumps(value).encode()), json.loads(json.dumps(value)))
 
-    def test_tuples_change_nothing_else(self):
-        for value, read in (
-            (({1: "a"}, Status.PAID, Size.SMALL), ({"1": "a"}, "paid", 1)),
-            ({1: (2,), "!a": 3}, {1: (2,), "!a": 3}),
+    def test_text_of_earlier_releases_is_read(self):
+        for text, value in (
+            ('{"7": 12, "status": "paid"}', {"7": 12, "status": "paid"}),
+            ('!{"!tuple": [null, {"1": "a"}, "paid", 1]}', ({"1": "a"}, "paid", 1)),
+            ('!{"!dict": [[1, {"!tuple": [null, 2]}], ["!a", 3]]}', {1: (2,), "!a": 3}),
+            (f'!{{"!set": [{{"!enum": ["{__name__}:Status", "PAID"]}}]}}', {Status.PAID}),
+            (f'!{{"!enum": ["{__name__}:Access", 3]}}', Access.READ | Access.WRITE),
+            ('![1, {"a": null}]', [1, {"a": None}]),
         ):
-            actual = typed_json.loads(typed_json.dumps(value))
-            self.assertEqual((actual, repr(actual)), (read, repr(read)))
+            self.assertEqual(repr(typed_json.loads(text)), repr(value))
+
+    def test_missing_member_is_read_by_its_value(self):
+        text = typed_json.dumps(Status.PAID)
+        self.assertEqual(text, f'!{{"!enum": ["{__name__}:Status", "PAID", "paid"]}}')
+        self.assertIs(typed_json.loads(text.replace("PAID", "SETTLED")), Status.PAID)
+        self.assertEqual(repr(typed_json.loads(text.replace("Status", "Moved"))), "'paid'")
+
+    def test_each_class_is_looked_up_once(self):
+        rows = [Receipt(number, Total(1, Status.PAID)) for number in range(10)]
+        with mock.patch.object(classes, "_imported", wraps=classes._imported) as look_up:
+            typed_json.loads(typed_json.dumps(rows[:1]))
+            for_one_row = look_up.call_count
+            self.assertEqual(typed_json.loads(typed_json.dumps(rows)), rows)
+        self.assertEqual(look_up.call_count, 2 * for_one_row)
+
+    def test_value_is_not_modified(self):
+        value = {"rows": [{"status": Status.PAID}], "total": (1,)}
+        before = repr(value)
+        typed_json.dumps(value)
+        self.assertEqual(repr(value), before)
 
     def test_stored_format_is_stable(self):
         value = {"paid": Decimal("9.90"), "by": UUID(int=7), "at": datetime(2026, 7, 1, tzinfo=PARIS), "to": (1,)}
@@ -215,18 +252,22 @@ class Stored(Sqlite, unittest.TestCase):
             self.assertEqual(table.run(number, lambda: value), value)
             self.assertEqual(self.table().run(number, self.fail), value)
 
+    def test_missing_enum_is_computed_again_only_with_the_default_key(self):
+        for options, expected in (({}, "new"), ({"key": str}, "paid")):
+            results = iter([Status.PAID, "new"])
+            status = dedupe(self.table(completed_ttl=60), scope=self.key(), **options)(lambda order: next(results))
+            status(7)
+            with mock.patch.dict(globals(), Status=None):
+                self.assertEqual(status(7), expected)
+
     def test_json_module_returns_plain_json_types(self):
         table = self.table(serializer=json)
         self.assertEqual(table.run("k", lambda: (1, 2)), [1, 2])
 
 
 CHANGED = (
-    ({7: "a"}, "a key of type int comes back as str"),
-    ([{"paid": {None: 1}}], "a key of type NoneType comes back as str"),
-    (Status.PAID, "a value of type Status comes back as str"),
-    ({Status.PAID: 1}, "a key of type Status comes back as str"),
-    ({Size.SMALL}, ""),  # Only values that plain JSON can encode lose their type.
-    ([Size.SMALL], "a value of type Size comes back as int"),
+    ({enum.IntEnum("Local", "A").A: 1}, "a value of type Local comes back as int"),
+    (namedtuple("Local", "a")(1), "a value of type Local comes back as tuple"),
     (Counter("a"), "a value of type Counter comes back as dict"),
     ({(1,): Counter("a")}, "a value of type Counter comes back as dict"),
     (Receipt(6, None, [OrderedDict()]), "a value of type OrderedDict comes back as dict"),
@@ -248,7 +289,7 @@ class Changed(Sqlite, unittest.TestCase):
     def test_warning_is_shown_once_per_line(self):
         @dedupe(self.table(), key=lambda number: number)
         def names(number):
-            return {number: "Ann"}
+            return OrderedDict(name="Ann")
 
         with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("default")
@@ -292,15 +333,19 @@ class Exact(unittest.TestCase):
         self.assertIs(type(typed_json.loads(typed_json.dumps({"page": Markup("<b>")}))["page"]), Markup)
 
     def test_round_trip_is_independent_of_sibling_values(self):
-        """Dict keys are read back as strings."""
         for other in (1, (1,), Markup("<b>"), {1: 10, "1": 20}):
-            self.assertEqual(typed_json.loads(typed_json.dumps([other, {7: "a"}]))[1], {"7": "a"})
+            self.assertEqual(typed_json.loads(typed_json.dumps([other, {7: "a"}]))[1], {7: "a"})
 
     def test_value_that_cannot_round_trip_is_rejected(self):
         instant = Instant(2026, 1, 1)
         self.assertEqual(typed_json.loads(typed_json.dumps(instant)), datetime(2026, 1, 1))
         instant.nanoseconds = 5
-        for value in (instant, time(12, tzinfo=ZoneInfo("Europe/Berlin"))):
+        for value in (
+            instant,
+            time(12, tzinfo=ZoneInfo("Europe/Berlin")),
+            Form(tag=["a", "b"]),
+            PureWindowsPath("c:/a"),
+        ):
             with self.assertRaisesRegex(TypeError, "can't write"):
                 typed_json.dumps(value)
 
