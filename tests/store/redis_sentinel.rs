@@ -1,9 +1,12 @@
 //! Redis Sentinel: failover after the primary is killed, planned failover, and sentinel credentials.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use onceflight::store::{self, Claimed, RecordKey, Settled};
@@ -171,6 +174,50 @@ fn only_a_changed_answer_is_followed_and_silent_sentinels_do_not_delay_it() {
     eventually_slow("a write to the new primary", || writes_to(&store, &next).then_some(()));
     let delay = switched_at.elapsed();
     assert!(delay < LIMIT_UNDER_LOAD, "{delay:?}");
+}
+
+/// A simulated sentinel names the current primary in its first `answers`. It then restarts, which
+/// closes its connection, and names the primary of its original configuration.
+fn assert_restarted_sentinel_is_ignored(answers: usize) {
+    let [current, original] = [(); 2].map(|()| Server::start(&[]));
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let sentinel_port = listener.local_addr().expect("an address").port();
+    let current_port = current.port;
+    let original_port = original.port;
+    let (outdated, outdated_answers) = mpsc::channel();
+    thread::spawn(move || {
+        for (number, stream) in listener.incoming().flatten().enumerate() {
+            let has_restarted = number > 0;
+            let port = if has_restarted { original_port } else { current_port };
+            let answers = if has_restarted { usize::MAX } else { answers };
+            let observer = has_restarted.then(|| outdated.clone());
+            thread::spawn(move || {
+                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+                for _request in lines.filter(|line| line == "shop").take(answers) {
+                    let _ = write!(&stream, "*2\r\n$9\r\n127.0.0.1\r\n:{port}\r\n");
+                    let _ = observer.as_ref().map(|observer| observer.send(()));
+                }
+            });
+        }
+    });
+    let store = open_store(&[sentinel_port]);
+
+    // The second request shows that the store has handled the first answer.
+    assert_eq!(outdated_answers.iter().take(2).count(), 2);
+    assert!(writes_to(&store, &current));
+    let listed = store.0.list(b"s", None, 10, soon()).expect("a list");
+    assert_eq!(listed.len(), 1);
+    assert!(writes_to(&store, &current));
+}
+
+#[test]
+fn restarted_sentinel_is_not_followed_to_an_old_primary() {
+    assert_restarted_sentinel_is_ignored(2);
+}
+
+#[test]
+fn sentinel_that_restarts_before_its_first_poll_is_not_followed() {
+    assert_restarted_sentinel_is_ignored(1);
 }
 
 #[test]

@@ -13,6 +13,25 @@ use crate::store::net::hosts::{Address, any_of};
 pub(super) struct Report {
     pub sentinel: Address,
     pub primary: Address,
+    /// The connection on which the sentinel has answered.
+    pub connection: RedisConnection,
+}
+
+impl Report {
+    /// Asks a sentinel on a new connection.
+    pub(super) fn fetch(
+        sentinel: &Address,
+        settings: &RedisSettings,
+        service: &str,
+        deadline: Instant,
+    ) -> Result<Self, Error> {
+        let mut connection = RedisConnection::connect(sentinel, settings, deadline)?;
+        if let Some(login) = &settings.sentinel_login {
+            connection.authenticate(sentinel, login, deadline)?;
+        }
+        let primary = request(&mut connection, sentinel, settings, service, deadline)?;
+        Ok(Self { sentinel: sentinel.clone(), primary, connection })
+    }
 }
 
 /// Asks the sentinels for the primary of a service.
@@ -28,9 +47,7 @@ pub(super) fn primary(
 ) -> Result<Report, Error> {
     let mut last = None;
     let new = any_of(&settings.servers, deadline, |sentinel, deadline| {
-        let mut connection = connect(sentinel, settings, deadline)?;
-        let primary = request(&mut connection, sentinel, settings, service, deadline)?;
-        let report = Report { sentinel: sentinel.clone(), primary };
+        let report = Report::fetch(sentinel, settings, service, deadline)?;
         if Some(&report.primary) == failed {
             last = Some(report);
             return Err(Error::store(format!(
@@ -40,18 +57,6 @@ pub(super) fn primary(
         Ok(report)
     });
     new.or_else(|error| last.ok_or(error))
-}
-
-pub(super) fn connect(
-    sentinel: &Address,
-    settings: &RedisSettings,
-    deadline: Instant,
-) -> Result<RedisConnection, Error> {
-    let mut connection = RedisConnection::connect(sentinel, settings, deadline)?;
-    if let Some(login) = &settings.sentinel_login {
-        connection.authenticate(sentinel, login, deadline)?;
-    }
-    Ok(connection)
 }
 
 /// Asks one sentinel for the primary of a service.
