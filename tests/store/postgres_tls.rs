@@ -96,7 +96,8 @@ fn tls_options_match_libpq() {
 fn self_signed_certificate_has_two_remedies(server: &Server, ours: &Authority) {
     server.present(&(ours.certificate(), ours.certificate().with_extension("key")), ours);
     server.assert_untrusted("verify-full", "is self-signed; set sslrootcert");
-    server.assert_accepted(&trusting("", ours));
+    server.assert_untrusted(&trusting("", ours), "no subjectAltName");
+    server.assert_accepted(&trusting("verify-ca", ours));
     server.assert_accepted("require");
 }
 
@@ -142,6 +143,7 @@ fn each_mode_verifies_as_in_libpq(server: &Server, ours: &Authority) {
 
     server.present(&ours.issue("DNS:elsewhere"), ours);
     server.assert_untrusted(&trusting("verify-full", ours), "elsewhere");
+    server.assert_untrusted(&trusting("", ours), "sslmode=verify-ca");
     server.assert_accepted(&trusting("verify-ca", ours));
 
     server.present(&ours.issue_expired("IP:127.0.0.1"), ours);

@@ -28,11 +28,12 @@ pub(in crate::store) fn is_public(address: IpAddr) -> bool {
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 fn is_local_v4(address: Ipv4Addr) -> bool {
-    // VPNs and container networks also use 100.64/10, 198.18/15 and 240/4, which the internet does
-    // not route.
-    matches!(address.octets(), [100, 64..=127, ..] | [198, 18..=19, ..] | [240..=255, ..])
-        || address.is_loopback()
-        || address.is_unspecified()
+    // VPNs and container networks also use 0/8, 100.64/10, 198.18/15 and 240/4, which the internet
+    // does not route. Neither does it route 34.118.224/20, the default range of GKE's services.
+    matches!(
+        address.octets(),
+        [0 | 240..=255, ..] | [34, 118, 224..=239, _] | [100, 64..=127, ..] | [198, 18..=19, ..]
+    ) || address.is_loopback()
         || address.is_private()
         || address.is_link_local()
 }
@@ -83,9 +84,10 @@ mod tests {
     fn only_addresses_outside_of_private_networks_are_public() {
         let private = "127.0.0.1 127.8.9.10 0.0.0.0 10.1.2.3 172.16.0.1 172.31.255.254 192.168.1.1
             169.254.1.1 100.64.0.1 100.127.255.254 198.18.0.1 198.19.0.1 240.0.0.1
+            0.250.250.254 34.118.224.1 34.118.239.254
             ::1 :: fc00::1 fd12::1 fe80::1 ::ffff:127.0.0.1 ::ffff:10.1.2.3";
         let public = "203.0.113.7 172.15.255.254 172.32.0.1 100.63.255.254 100.128.0.1
-            198.17.255.254 198.20.0.1 2001:db8::1 ::ffff:203.0.113.7";
+            198.17.255.254 198.20.0.1 34.118.223.254 34.118.240.1 2001:db8::1 ::ffff:203.0.113.7";
         for address in private.split_whitespace() {
             assert!(!is_public(address.parse().unwrap()), "{address}");
         }
