@@ -98,6 +98,32 @@ fn new_database_can_be_opened_concurrently() {
     assert_eq!(leads.count(), 1);
 }
 
+/// A statement that locked the index of epochs before the row would deadlock with a batch.
+#[test]
+fn updates_of_a_lead_find_its_row_by_the_primary_key() {
+    use MysqlStatement::{Abandon, Checkpoint, Complete, Evict, Fence, Forget, Renew, Watch};
+
+    let database = Database::new();
+    let store = database.open();
+    for number in 0..50 {
+        lead(&store, &RecordKey::new("scope", number.to_string()).expect("a short scope"));
+    }
+    let epoch = lead(&store, &key());
+    let mut connection = database.connect();
+    let release = MysqlStatement::Release;
+    for statement in [Abandon, Checkpoint, Complete, Evict, Fence, Forget, release, Renew, Watch] {
+        let text = MysqlStore::sql(statement);
+        let lines: Vec<_> = text.lines().filter(|line| !line.starts_with("--")).collect();
+        let mut text = lines.join(" ").replace(":id", &format!("x'{}'", key().id()));
+        text = text.replace(":epoch", &epoch.to_string()).replace(":scope", "'scope'");
+        // The other parameters become user variables, whose values don't affect the plan.
+        let explain = format!("EXPLAIN {}", text.replace(":state", "1").replace(':', "@"));
+        let plan: mysql::Row = connection.query_first(explain).expect("a plan").expect("a row");
+        let index: Option<String> = plan.get("key").expect("a column");
+        assert_eq!(index.as_deref(), Some("PRIMARY"), "{statement:?}");
+    }
+}
+
 #[test]
 fn newer_tables_are_rejected() {
     let database = Database::new();

@@ -26,7 +26,8 @@ const PARTS: &[(&str, &str)] = &[
     ("{expire}", "expires_at = {expiry}"),
     // A cancelled record becomes a tombstone (state 4). Deleting the row immediately could let the
     // key's epoch decrease (see `mod.rs`).
-    ("{cancel}", "UPDATE {records} SET state = 4, checkpoint = NULL, expires_at = {now}"),
+    ("{cancel}", "{update_lead} SET state = 4, checkpoint = NULL, expires_at = {now}"),
+    ("{update_lead}", "UPDATE {records} FORCE INDEX (PRIMARY)"),
     // An existing row is always modified, so it counts as two affected rows. Drivers disagree on
     // the count for an unchanged row.
     (

@@ -24,6 +24,7 @@ const PARTS: &[(&str, &str)] = &[
     ("{lease_end}", "clock_timestamp() + :lease * interval '1 us'"),
     ("{expire}", "expires_at = {expiry}"),
     ("{cancel}", "DELETE FROM {records}"),
+    ("{update_lead}", "UPDATE {records}"),
     (
         "{put}",
         "INSERT INTO {records} AS r (id, scope, key, state, token, attempt, status, body, checkpoint, expires_at, epoch, taken_over,

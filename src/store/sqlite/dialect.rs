@@ -32,6 +32,7 @@ const PARTS: &[(&str, &str)] = &[
     ("{lease_end}", ":now + :lease * 1000"),
     ("{expire}", "boot = :boot, lease_until = {until}, expires = :wall + :ttl / 1000"),
     ("{cancel}", "DELETE FROM {records}"),
+    ("{update_lead}", "UPDATE {records}"),
     (
         "{put}",
         "INSERT INTO {records} AS r (id, scope, key, state, token, attempt, status, body, checkpoint, boot, lease_until, expires)

@@ -3,7 +3,7 @@
 -- expires a second early, because a concurrent reader may have read the clock before this statement.
 --
 -- :status is a number, :body is bytes, and :ttl is in microseconds, or NULL for no expiry.
-UPDATE onceflight_records
+UPDATE onceflight_records FORCE INDEX (PRIMARY)
 SET expires_at = coalesce({now} + IF(status < 0, -1000000, :ttl), {never}),
     state = 2, status = :status, body = :body, checkpoint = NULL
 WHERE id = :id AND token = :token AND epoch = :epoch AND state = 1

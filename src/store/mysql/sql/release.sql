@@ -5,7 +5,7 @@
 --
 -- :successor is whether the next attempt is about to claim. :keep is the retention of a released
 -- record in microseconds, or NULL for no expiry.
-UPDATE onceflight_records
+UPDATE onceflight_records FORCE INDEX (PRIMARY)
 SET expires_at = IF(:successor OR watched OR checkpoint IS NOT NULL, coalesce({now} + :keep, {never}), {now}),
     state = IF(:successor OR watched OR checkpoint IS NOT NULL, 3, 4)
 WHERE id = :id AND token = :token AND epoch = :epoch AND state = 1

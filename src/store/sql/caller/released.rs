@@ -33,7 +33,7 @@ impl Caller {
         has_mark: bool,
     ) -> Result<bool, Error> {
         const RELEASE: &str =
-            "UPDATE {records} SET state = 3, checkpoint = NULL, fingerprint = :summary, {expire}";
+            "{update_lead} SET state = 3, checkpoint = NULL, fingerprint = :summary, {expire}";
         let params = [("summary", summary.into()), ("ttl", ttl.into())];
         let is_done = self.update_if_owner(lead, RELEASE, &params).await?;
         if has_mark {
