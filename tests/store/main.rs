@@ -25,7 +25,7 @@ mod settles;
 mod sources;
 mod stale;
 mod tenants;
-#[cfg(all(feature = "redis", feature = "memcached"))]
+#[cfg(all(feature = "memcached", feature = "mysql", feature = "postgres", feature = "redis"))]
 mod volatile;
 
 // Some helpers are only used by stores that may be disabled.

@@ -1,12 +1,18 @@
 //! `at_most_once` gets no new key from a store that would lose it in a restart.
 
+use std::thread;
 use std::time::Duration;
 
+use mysql::prelude::Queryable;
 use onceflight::idempotency::Builder;
-use onceflight::store::Response;
+use onceflight::store::{self, RecordKey, Response};
 use onceflight::{ErrorKind, IdempotencyTable, OnLeaseExpired, Role};
+use postgres::NoTls;
+use test_support::servers::Servers;
 
+use crate::batching_store::with_parameter;
 use crate::harness::*;
+use crate::mysql_server;
 use crate::redis_servers::Server;
 
 fn paid() -> Response {
@@ -36,7 +42,7 @@ fn assert_only_new_payments_are_rejected(url: &str, remedy: &str) {
     let roles: Vec<_> = roles.map(|role| role.map_err(|error| error.kind())).collect();
     assert_eq!(roles, [Err(ErrorKind::Invalid), Ok(Role::Replayed), Err(ErrorKind::Invalid)]);
 
-    let accepting = builder().at_most_once().open(&format!("{url}?volatile=allow")).unwrap();
+    let accepting = builder().at_most_once().open(&with_parameter(url, "volatile=allow")).unwrap();
     assert_eq!(accepting.run("new", paid).unwrap().role, Role::Led);
 }
 
@@ -48,6 +54,64 @@ fn memcached_rejects_new_payments() {
 #[test]
 fn redis_without_appendonly_rejects_new_payments() {
     assert_only_new_payments_are_rejected(&Server::start(&[]).url(), "CONFIG SET appendonly yes");
+}
+
+#[test]
+fn redis_that_refuses_info_rejects_new_payments() {
+    let server = Server::start(&["--appendonly", "yes"]);
+    server.query::<()>("ACL SETUSER default -info");
+    assert_only_new_payments_are_rejected(&server.url(), "+info");
+}
+
+#[test]
+fn postgres_without_synchronous_commit_rejects_new_payments() {
+    let url = with_parameter(&World::new(&POSTGRES).url, "options=-csynchronous_commit%3Doff");
+    assert_only_new_payments_are_rejected(&url, "synchronous_commit=off");
+}
+
+/// A session keeps the setting that its role had at the login.
+#[test]
+fn postgres_closes_its_volatile_sessions_once_a_new_one_is_durable() {
+    let world = World::new(&POSTGRES);
+    let key = RecordKey::new(unique(), "locked").unwrap();
+    Client(store::open(&world.url).unwrap()).lead(&key, &claim());
+    let mut admin = postgres::Client::connect(&world.url, NoTls).unwrap();
+    let role = unique().replace('-', "_");
+    let create = format!(
+        "CREATE ROLE {role} LOGIN SUPERUSER; ALTER ROLE {role} SET synchronous_commit TO off"
+    );
+    admin.batch_execute(&create).unwrap();
+    let store = store::open(&world.url.replace("postgres@", &format!("{role}@"))).unwrap();
+    let sessions = format!("SELECT pid FROM pg_stat_activity WHERE usename = '{role}'");
+    let old_session: i32 = admin.query_one(&sessions, &[]).unwrap().get(0);
+    admin.batch_execute(&format!("ALTER ROLE {role} RESET synchronous_commit")).unwrap();
+    assert_eq!(store.check_durability(&key, soon()).unwrap_err().kind(), ErrorKind::Invalid);
+
+    // An eviction that waits for a lock occupies the old session, so a check opens a new one.
+    let mut locking = admin.transaction().unwrap();
+    let lock = "SELECT FROM onceflight_records WHERE id = $1 FOR UPDATE";
+    locking.execute(lock, &[&&key.id().0[..]]).unwrap();
+    thread::scope(|scope| {
+        scope.spawn(|| store.evict(&key, soon()).unwrap());
+        eventually_slow("a durable session", || store.check_durability(&key, soon()).ok());
+        locking.commit().unwrap();
+    });
+    let old = format!("{sessions} AND pid = {old_session}");
+    eventually("its end", || admin.query(&old, &[]).unwrap().is_empty().then_some(()));
+    admin.batch_execute(&format!("DROP ROLE {role}")).unwrap();
+}
+
+#[test]
+fn mysql_that_postpones_its_log_rejects_new_payments() {
+    let server = Servers::start("mysql", &[]);
+    let mut admin = mysql_server::connect(&server.url);
+    admin.query_drop("SET GLOBAL innodb_flush_log_at_trx_commit = 0").unwrap();
+    assert_only_new_payments_are_rejected(&server.url, "innodb_flush_log_at_trx_commit=0");
+
+    // With this value, only a power cut loses commits.
+    let payments = IdempotencyTable::builder().at_most_once().open(&server.url).unwrap();
+    admin.query_drop("SET GLOBAL innodb_flush_log_at_trx_commit = 2").unwrap();
+    assert_eq!(payments.run("order", paid).unwrap().role, Role::Led);
 }
 
 #[test]

@@ -2,6 +2,8 @@
 
 #[cfg(feature = "servers")]
 pub(super) mod checkpoint_numbers;
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
+pub(super) mod durability;
 pub(super) mod expiry_grace;
 pub(super) mod process_local;
 #[cfg(any(feature = "servers", feature = "sqlite"))]

@@ -8,13 +8,18 @@
 //!
 //! The flush uses the connection that saw the earlier write. After a crash it then fails, whereas
 //! on another connection it would confirm a write that the crash has undone.
+//!
+//! With `innodb_flush_log_at_trx_commit=0`, a crash of the server loses its latest commits anyway,
+//! so `at_most_once` gets no new key. See `common/durability.rs`.
 
 use std::time::Instant;
 
+use super::MysqlStore;
 use super::connection::MysqlConnection;
 use super::statements::fill;
 use super::wire::MysqlReply;
 use crate::error::{Error, ErrorKind};
+use crate::store::common::durability::rejection;
 use crate::store::pool::ConnectionFailure::{self, Rejected};
 use crate::store::sql::claim::{column, has_granted_lead};
 use crate::store::sql::rows::Cells;
@@ -26,6 +31,25 @@ const WRITE_TOMBSTONE: &str = "INSERT INTO onceflight_records
         (id, scope, `key`, state, token, attempt, taken_over, lease_until, expires_at, watched, created_at)
     VALUES (x'{id}', '', '', 4, repeat(x'00', 16), 1, false, {now}, {now}, false, utc_timestamp(6))
     ON DUPLICATE KEY UPDATE taken_over = NOT taken_over";
+
+/// Returns `Invalid` unless the server writes its log at each commit, or the URL accepts that.
+pub(super) fn check(store: &MysqlStore, deadline: Instant) -> Result<(), Error> {
+    const SETTING: &str = "SHOW VARIABLES LIKE 'innodb_flush_log_at_trx_commit'";
+    let MysqlStore { server, pool, .. } = store;
+    if server.settings.allow_volatile || server.durability.is_confirmed() {
+        return Ok(());
+    }
+    let reply = pool.with(deadline, |connection| connection.query(SETTING, deadline))?;
+    let (finding, remedy) = match reply.value::<u8>(0, 1) {
+        Some(1..) => {
+            server.durability.confirm();
+            return Ok(());
+        }
+        Some(0) => ("has innodb_flush_log_at_trx_commit=0", "Set it to 1"),
+        None => ("doesn't report innodb_flush_log_at_trx_commit", "Use MySQL or MariaDB itself"),
+    };
+    Err(rejection(&format!("{} {finding}", server.name), remedy))
+}
 
 /// Makes all visible commits durable. The write avoids the row of the record `id`, because an
 /// application's transaction may have locked it. Its own ID is derived from the record's, so that

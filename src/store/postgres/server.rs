@@ -12,6 +12,7 @@ use super::security::{SecurityPolicy, invalid};
 use super::table_lock::TableLock;
 use super::url::split_login;
 use crate::error::Error;
+use crate::store::common::durability::Durability;
 use crate::store::common::redact::MisplacedPasswords;
 
 pub(super) struct PostgresServer {
@@ -26,13 +27,21 @@ pub(super) struct PostgresServer {
     /// Whether the most recent connection went through a pooler.
     pub(super) pooled: AtomicBool,
     pub(super) table_lock: TableLock,
+    pub(super) allow_volatile: bool,
+    pub(super) durability: Durability,
 }
 
 impl PostgresServer {
     /// Parses a URL into the server settings and the maximum number of connections.
     pub(super) fn from_url(url: &str) -> Result<(Self, usize), Error> {
-        let PostgresSettings { config, max_connections, required_attrs, security, passfile } =
-            PostgresSettings::parse(url).map_err(|why| invalid(&why))?;
+        let PostgresSettings {
+            config,
+            max_connections,
+            required_attrs,
+            security,
+            passfile,
+            allow_volatile,
+        } = PostgresSettings::parse(url).map_err(|why| invalid(&why))?;
         let mut hosts: Vec<String> = config.get_hosts().iter().map(host).collect();
         if hosts.is_empty() {
             hosts = config.get_hostaddrs().iter().map(ToString::to_string).collect();
@@ -56,10 +65,20 @@ impl PostgresServer {
         let targets = targets(&config);
         let pooled = AtomicBool::new(false);
         let table_lock = TableLock::default();
-        Ok((
-            Self { config, name, security, passfile, required_attrs, targets, pooled, table_lock },
-            max_connections,
-        ))
+        let durability = Durability::default();
+        let server = Self {
+            config,
+            name,
+            security,
+            passfile,
+            required_attrs,
+            targets,
+            pooled,
+            table_lock,
+            allow_volatile,
+            durability,
+        };
+        Ok((server, max_connections))
     }
 
     /// Returns whether the most recent connection went through a pooler.
