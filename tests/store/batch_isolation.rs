@@ -24,18 +24,24 @@ const MIB: usize = 1 << 20;
 suite!(@postgres, POSTGRES, "postgres":
     one_of_two_claims_of_a_key_leads,
     large_record_is_left_out_of_a_batch,
+    unrelated_callers_share_only_small_records,
+    read_without_payload_transfers_none,
     locked_row_is_skipped;
     alone: call_for_a_locked_row_lets_others_use_its_connection,
 );
 suite!(@mysql, MYSQL, "mysql":
     one_of_two_claims_of_a_key_leads,
     large_record_is_left_out_of_a_batch,
+    unrelated_callers_share_only_small_records,
+    read_without_payload_transfers_none,
     locked_row_is_skipped;
     alone: call_for_a_locked_row_lets_others_use_its_connection,
 );
 suite!(@redis, REDIS, "redis":
     one_of_two_claims_of_a_key_leads,
     large_record_is_left_out_of_a_batch,
+    unrelated_callers_share_only_small_records,
+    read_without_payload_transfers_none,
     replies_are_divided_among_round_trips,
 );
 
@@ -110,6 +116,32 @@ fn large_record_is_left_out_of_a_batch(world: &World) {
         assert!(stable_fields(record) == stable_fields(world.store().read(key)), "{key:?}");
     }
     assert!(proxy.max_reply_len() < 3 * MIB, "{}", proxy.max_reply_len());
+}
+
+fn unrelated_callers_share_only_small_records(world: &World) {
+    let keys = ["image", "small"].map(|name| world.key(name));
+    store_response(world, &keys[0], &vec![7; MIB / 8], LONG);
+    store_response(world, &keys[1], b"small", LONG);
+    let claims = keys.each_ref().map(|key| (key, claim()));
+
+    let (proxy, store) = through_proxy(world);
+    let results = store.0.claim_small(&claims, soon()).unwrap();
+    assert!(matches!(results[..], [None, Some(Claimed::Completed(_))]));
+    let records = store.0.read_small(&keys.each_ref(), soon()).unwrap();
+    assert!(matches!(records[..], [None, Some(Some(_))]));
+    assert!(proxy.max_reply_len() < MIB / 16, "{}", proxy.max_reply_len());
+
+    // The batch of one caller has to hold all of its records anyway.
+    let results = store.0.claim_many(&claims, soon()).unwrap();
+    assert!(matches!(results[..], [Some(Claimed::Completed(_)), Some(Claimed::Completed(_))]));
+}
+
+fn read_without_payload_transfers_none(world: &World) {
+    let key = world.key("report");
+    store_response(world, &key, &vec![7; MIB], LONG);
+    let (proxy, store) = through_proxy(world);
+    assert!(store.0.read_without_payload(&key, soon()).unwrap().is_some());
+    assert!(proxy.max_reply_len() < MIB / 16, "{}", proxy.max_reply_len());
 }
 
 /// Redis holds the replies of a round trip in the memory that `maxmemory` limits.

@@ -137,6 +137,7 @@ impl Store for BatchingStore {
         fn release_many(releases: &[(&RecordKey, Held, Release)]) -> Vec<bool>;
         fn read_many(keys: &[&RecordKey]) -> Vec<Option<Record>>;
         fn evict_many(keys: &[&RecordKey]) -> Vec<bool>;
+        fn evict_each(keys: &[&RecordKey]) -> Vec<Option<bool>>;
         fn list(scope: &[u8], after: Option<RecordId>, max: usize) -> Vec<Record>;
         fn undecided(max: usize) -> Vec<Undecided>;
         fn purge(max: usize) -> usize;

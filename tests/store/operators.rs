@@ -14,6 +14,8 @@ suite!(
     read_returns_in_progress_record,
     read_returns_completed_record,
     read_returns_released_record,
+    read_without_payload_returns_the_other_fields,
+    batch_of_evictions_reports_the_records_that_existed,
     forgotten_response_is_gone,
     record_in_progress_is_not_forgotten,
     evicted_lead_is_stale,
@@ -76,6 +78,38 @@ fn read_returns_released_record(world: &World) {
     assert_eq!(record.lease_left, None);
     assert!(record.expires_in.expect("a time") <= LONG);
     assert_eq!(record.checkpoint.as_deref(), Some(&b"half"[..]));
+}
+
+fn read_without_payload_returns_the_other_fields(world: &World) {
+    let key = world.key("k");
+    let store = world.store();
+    let read = || store.0.read_without_payload(&key, soon()).unwrap();
+    let assert_matches_read = || {
+        let expected = Record { response: None, checkpoint: None, ..store.record(&key) };
+        assert_eq!(stable_fields(read()), stable_fields(Some(expected)));
+    };
+    assert!(read().is_none());
+    let held = store.lead(&key, &claim()).held;
+    assert_eq!(store.checkpoint(&key, held, b"half"), Settled::Done);
+    assert_matches_read();
+    assert_eq!(store.complete(&key, held, b"whole", LONG), Settled::Done);
+    assert_matches_read();
+    assert!(store.forget(&key));
+    assert!(read().is_none());
+}
+
+fn batch_of_evictions_reports_the_records_that_existed(world: &World) {
+    let keys = ["led", "missing", "evicted"].map(|name| world.key(name));
+    let store = world.store();
+    store.lead(&keys[0], &claim());
+    store.lead(&keys[2], &claim());
+    assert!(store.evict(&keys[2]));
+    let evict = || store.0.evict_each(&keys.each_ref(), soon()).unwrap();
+    if matches!(world.backend.name, "memory" | "memcached") {
+        return assert_eq!(evict(), []);
+    }
+    assert_eq!(evict(), [Some(true), Some(false), Some(false)]);
+    assert_eq!(evict(), [Some(false); 3]);
 }
 
 fn forgotten_response_is_gone(world: &World) {

@@ -37,6 +37,11 @@ pub(in crate::store) const MAX_BYTES: usize = 4 << 20;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(in crate::store) const MAX_BATCHED_RECORD_LEN: usize = 1 << 20;
 
+/// The same limit for a batch of unrelated callers, none of whom could free its record before all
+/// records have arrived.
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
+pub(in crate::store) const MAX_SHARED_RECORD_LEN: usize = MAX_SHARED_REQUEST_LEN;
+
 /// What [`Store::read`] would return for a key, or `None` if the batch has omitted that key.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(in crate::store) type ReadResult = Option<Option<crate::store::Record>>;
@@ -77,18 +82,38 @@ pub(crate) fn split_batch<'a>(
     parts
 }
 
-/// Implements the batch methods of [`Store`] by delegating to the store's own `many.rs`.
+/// Implements the batch methods of [`Store`] by delegating to the store's own `many.rs`. The variant
+/// `server` is for a store that limits the size of the records in a reply.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite"))]
 macro_rules! impl_batch_methods {
-    () => {
+    (server) => {
+        $crate::store::api::batch::impl_batch_methods!();
+
         fn claim_many(
             &self,
             claims: &[(&RecordKey, Claim<'_>)],
             deadline: Instant,
         ) -> Result<Vec<Option<Claimed>>, Error> {
-            many::claim(self, claims, deadline)
+            many::claim(self, claims, $crate::store::api::batch::MAX_BATCHED_RECORD_LEN, deadline)
         }
 
+        fn claim_small(
+            &self,
+            claims: &[(&RecordKey, Claim<'_>)],
+            deadline: Instant,
+        ) -> Result<Vec<Option<Claimed>>, Error> {
+            many::claim(self, claims, $crate::store::api::batch::MAX_SHARED_RECORD_LEN, deadline)
+        }
+
+        fn read_small(
+            &self,
+            keys: &[&RecordKey],
+            deadline: Instant,
+        ) -> Result<Vec<$crate::store::api::batch::ReadResult>, Error> {
+            many::read_up_to(self, keys, $crate::store::api::batch::MAX_SHARED_RECORD_LEN, deadline)
+        }
+    };
+    () => {
         fn renew_many(
             &self,
             leads: &[(&RecordKey, Held)],
@@ -123,6 +148,14 @@ macro_rules! impl_batch_methods {
         }
 
         fn evict_many(&self, keys: &[&RecordKey], deadline: Instant) -> Result<Vec<bool>, Error> {
+            Ok(many::evict(self, keys, deadline)?.iter().map(Option::is_some).collect())
+        }
+
+        fn evict_each(
+            &self,
+            keys: &[&RecordKey],
+            deadline: Instant,
+        ) -> Result<Vec<Option<bool>>, Error> {
             many::evict(self, keys, deadline)
         }
     };

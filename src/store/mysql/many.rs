@@ -19,10 +19,10 @@ use super::statements::fill;
 use super::wire::MysqlReply;
 use super::{MysqlStore, durability};
 use crate::error::Error;
-use crate::store::api::batch::ReadResult;
+use crate::store::api::batch::{MAX_BATCHED_RECORD_LEN, ReadResult};
 use crate::store::common::rules::RecordSummary;
 use crate::store::sql::claim::{ClaimAction, ExistingRecord, column};
-use crate::store::sql::many::{is_small_record, read_omitted, records};
+use crate::store::sql::many::{RECORD_LEN, read_omitted, records};
 use crate::store::sql::rows::{self, Cells};
 use crate::store::sql::{self, SqlParam, SqlParams, ops};
 use crate::store::{
@@ -68,7 +68,17 @@ const ABORT_IF_LOCKED: &str = "SELECT group_concat(id SEPARATOR '') INTO @oncefl
 /// How often a batch of claims tries its `INSERT`, while other transactions keep locking its keys.
 const MAX_INSERT_ATTEMPTS: usize = 3;
 
-const EPOCHS: &str = "SELECT epoch, id FROM onceflight_records WHERE state <> 4 AND id IN {ids}";
+/// Selects the epoch of each row, or NULL for a tombstone.
+const EPOCHS: &str =
+    "SELECT IF(state = 4, NULL, epoch), id FROM onceflight_records WHERE id IN {ids}";
+
+/// Remembers the records that a batch of evictions has locked, before it changes them.
+const SAVE_FOUND: &str = "SELECT group_concat(id SEPARATOR '') INTO @onceflight_found
+    FROM onceflight_records WHERE id IN {ids} AND {is_free} AND state <> 4";
+
+/// Selects the result of [`SAVE_FOUND`], and the records that a batch of evictions has left.
+const FOUND_AND_REMAINING: &str = "SELECT coalesce(@onceflight_found, '');
+    SELECT id FROM onceflight_records WHERE state <> 4 AND id IN {ids}";
 
 const INSERT: &str = "INSERT INTO onceflight_records
     (id, scope, `key`, fingerprint, state, token, attempt, taken_over, lease_until, keep, expires_at, watched, created_at) VALUES ";
@@ -76,25 +86,28 @@ const INSERT: &str = "INSERT INTO onceflight_records
 const NEW_ROW: &str = "(?, ?, ?, ?, 1, ?, 1, false, coalesce(@onceflight_began + ?, {never}), ?,
     coalesce(@onceflight_began + ? + ?, {never}), false, utc_timestamp(6))";
 
+/// A key whose record exceeds `max_len` gets no result.
 pub(super) fn claim(
     store: &MysqlStore,
     claims: &[(&RecordKey, Claim<'_>)],
+    max_len: usize,
     deadline: Instant,
 ) -> Result<Vec<Option<Claimed>>, Error> {
-    store
-        .pool
-        .share_claims(claims, deadline, |claims, deadline| send_claims(store, claims, deadline))
+    store.pool.share_claims(claims, deadline, |claims, deadline| {
+        send_claims(store, claims, max_len, deadline)
+    })
 }
 
 fn send_claims(
     store: &MysqlStore,
     claims: &[(&RecordKey, Claim<'_>)],
+    max_len: usize,
     deadline: Instant,
 ) -> Result<Vec<Option<Claimed>>, Error> {
     let highest_seen = store.highest.get();
-    let mut rows = read_claimed(store, claims, deadline)?;
+    let mut rows = read_claimed(store, claims, max_len, deadline)?;
     let vacant = claims.iter().filter(|(key, claim)| is_vacant(key, claim, rows.get(&key.id())));
-    let inserted = insert_unlocked(store, vacant.copied().collect(), deadline)?;
+    let inserted = insert_unlocked(store, vacant.copied().collect(), max_len, deadline)?;
     rows.extend(inserted);
     let outcome = |(key, claim): &(&RecordKey, Claim<'_>)| {
         let id = key.id();
@@ -113,6 +126,7 @@ fn send_claims(
 fn insert_unlocked(
     store: &MysqlStore,
     mut claims: Vec<(&RecordKey, Claim<'_>)>,
+    max_len: usize,
     deadline: Instant,
 ) -> Result<HashMap<RecordId, Row>, Error> {
     // MySQL rejects an INSERT that has the same key twice, so only a key's first claim is sent.
@@ -121,7 +135,8 @@ fn insert_unlocked(
     for _ in 0..MAX_INSERT_ATTEMPTS {
         let keys: Vec<_> = claims.iter().map(|(key, _)| *key).collect();
         let changes = for_keys(ABORT_IF_LOCKED, &keys) + &insert_statement(&claims);
-        let locked = match change(store, &keys, &changes, &for_keys(READ, &keys), true, deadline)? {
+        let read = for_small_records(READ, &keys, max_len);
+        let locked = match change(store, &keys, &changes, &read, true, deadline)? {
             BatchEnd::Committed(reply) => return Ok(by_id(reply)),
             // The upload may have been too slow. Single calls have their own timeouts, and report
             // any other cause.
@@ -167,10 +182,11 @@ fn insert_statement(claims: &[(&RecordKey, Claim<'_>)]) -> String {
 fn read_claimed(
     store: &MysqlStore,
     claims: &[(&RecordKey, Claim<'_>)],
+    max_len: usize,
     deadline: Instant,
 ) -> Result<HashMap<RecordId, Row>, Error> {
     let keys: Vec<_> = claims.iter().map(|(key, _)| *key).collect();
-    let read = for_keys(READ, &keys);
+    let read = for_small_records(READ, &keys, max_len);
     store.pool.with(deadline, |connection| {
         let rows = by_id(connection.query(&read, deadline)?);
         let repeated = claims.iter().find_map(|(key, claim)| {
@@ -270,53 +286,72 @@ pub(super) fn read(
     keys: &[&RecordKey],
     deadline: Instant,
 ) -> Result<Vec<Option<Record>>, Error> {
-    read_omitted(store.runner_until(deadline), keys, read_small(store, keys, deadline)?)
+    read_omitted(
+        store.runner_until(deadline),
+        keys,
+        read_up_to(store, keys, MAX_BATCHED_RECORD_LEN, deadline)?,
+    )
 }
 
-/// Like [`read`], in one round trip. A large or corrupt record gets no result.
-pub(super) fn read_small(
+/// Like [`read`], in one round trip. A record that is corrupt or exceeds `max_len` gets no result.
+pub(super) fn read_up_to(
     store: &MysqlStore,
     keys: &[&RecordKey],
+    max_len: usize,
     deadline: Instant,
 ) -> Result<Vec<ReadResult>, Error> {
-    let read = for_keys(RECORDS, keys);
+    let read = for_small_records(RECORDS, keys, max_len);
     let mut reply = store.pool.with(deadline, |connection| connection.query(&read, deadline))?;
     records(keys, &reply.results.pop().unwrap_or_default())
 }
 
 /// Evicts the records of `keys`. The update matches only epochs that were read beforehand. Even if
 /// it reaches the server late, it therefore cannot remove a newer record.
-///
-/// A batch that finds only tombstones doesn't flush the log. The table evicts a batch only to claim
-/// the same keys, and that claim makes all earlier commits durable.
 pub(super) fn evict(
     store: &MysqlStore,
     keys: &[&RecordKey],
     deadline: Instant,
-) -> Result<Vec<bool>, Error> {
-    if keys.is_empty() {
-        return Ok(Vec::new());
+) -> Result<Vec<Option<bool>>, Error> {
+    let epochs = read_epochs(store, keys, deadline)?;
+    if epochs.is_empty() {
+        return Ok(vec![Some(false); keys.len()]);
     }
-    let look = for_keys(EPOCHS, keys);
-    let epochs =
-        || store.pool.with(deadline, |connection| connection.query(&look, deadline)).map(by_id);
-    let mut found = epochs()?;
-    let mut changes = String::new();
-    for key in keys {
-        let id = key.id();
-        let Some(row) = found.get(&id) else { continue };
-        let epoch = SqlParam::Int(Cells { row, id }.number(0)?);
-        let params = [("id", (&id.0).into()), ("epoch", epoch)];
-        changes.push_str(&change_if_free(store, MysqlStatement::Evict, &params, id, keys.len()));
+    let mut changes = for_keys(SAVE_FOUND, keys);
+    for &(id, epoch) in &epochs {
+        let params = [("id", (&id.0).into()), ("epoch", epoch.into())];
         changes.push(';');
+        changes.push_str(&change_if_free(store, MysqlStatement::Evict, &params, id, keys.len()));
     }
-    if changes.pop().is_some() {
-        // `change` skips locked rows, and sends no request that is too large. The records are read
-        // again to see which ones were evicted.
-        change(store, keys, &changes, "SELECT 1", false, deadline)?;
-        found = epochs()?;
-    }
-    Ok(keys.iter().map(|key| !found.contains_key(&key.id())).collect())
+    let select = for_keys(FOUND_AND_REMAINING, keys);
+    let BatchEnd::Committed(reply) = change(store, keys, &changes, &select, false, deadline)?
+    else {
+        return Ok(vec![None; keys.len()]);
+    };
+    let found: Vec<u8> = reply.value(reply.results.len().saturating_sub(2), 0).unwrap_or_default();
+    let found: HashSet<_> = found.chunks(size_of::<RecordId>()).collect();
+    let remaining = by_id(reply);
+    let existed = |id: RecordId| (!remaining.contains_key(&id)).then(|| found.contains(&id.0[..]));
+    Ok(keys.iter().map(|key| existed(key.id())).collect())
+}
+
+/// Returns the epochs of the keys that have a record. If there are only tombstones, the log is
+/// flushed, because no write follows that would keep a crash from undoing them.
+fn read_epochs(
+    store: &MysqlStore,
+    keys: &[&RecordKey],
+    deadline: Instant,
+) -> Result<Vec<(RecordId, i64)>, Error> {
+    let Some(first) = keys.first() else { return Ok(Vec::new()) };
+    let query = for_keys(EPOCHS, keys);
+    store.pool.with(deadline, |connection| {
+        let rows = by_id(connection.query(&query, deadline)?);
+        let epoch = |(&id, row)| Some((id, Cells { row, id }.number(0).ok()?));
+        let epochs: Vec<_> = rows.iter().filter_map(epoch).collect();
+        if epochs.is_empty() && !rows.is_empty() {
+            durability::flush_log(connection, first.id(), deadline)?;
+        }
+        Ok(epochs)
+    })
 }
 
 /// A statement that changes the record of a lead.
@@ -436,9 +471,13 @@ fn append_with_literals(text: &mut String, statement: &str, values: &[SqlParam<'
 /// Expands the placeholders of a statement about `keys`.
 fn for_keys(template: &str, keys: &[&RecordKey]) -> String {
     let ids: Vec<_> = keys.iter().map(|key| format!("x'{}'", key.id())).collect();
-    let text = fill(template).replace("{is_small}", &is_small_record());
-    let text = text.replace("{is_free}", &is_free("id", keys.len()));
+    let text = fill(template).replace("{is_free}", &is_free("id", keys.len()));
     text.replace("{ids}", &format!("({})", ids.join(",")))
+}
+
+/// Like [`for_keys`], for a query that omits the records above `max_len`.
+fn for_small_records(template: &str, keys: &[&RecordKey], max_len: usize) -> String {
+    for_keys(&template.replace("{is_small}", &format!("{RECORD_LEN} <= {max_len}")), keys)
 }
 
 /// Indexes the rows of the last result by their last column, the record ID.

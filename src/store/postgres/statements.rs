@@ -15,7 +15,8 @@ use crate::store::sql::sql_text;
 
 use PostgresStatement::{
     Abandon, Checkpoint, Claim, Complete, Evict, Fence, Find, FindLocked, Forget, Insert, List,
-    Look, Purge, Queue, Read, Release, Renew, Replace, Undecided, Unqueue, Watch, Withdraw,
+    Look, Purge, Queue, Read, ReadWithoutPayload, Release, Renew, Replace, Undecided, Unqueue,
+    Watch, Withdraw,
 };
 
 /// The fragments that find the record `$1`: each placeholder, its text in the store's own
@@ -55,7 +56,7 @@ pub(super) const fn types(statement: PostgresStatement) -> &'static [Type] {
         Abandon | Fence | List | Withdraw => &[BYTES, BYTES, BIG],
         Renew => &[BYTES, BYTES, BIG, BIG, TIME],
         Checkpoint => &[BYTES, BYTES, BIG, BYTES, Type::INT4],
-        Look | Read => &[BYTES],
+        Look | Read | ReadWithoutPayload => &[BYTES],
         Evict | Watch => &[BYTES, BIG],
         Forget => &[BYTES, BYTES, BYTES, BIG],
         Purge => &[BIG],

@@ -6,15 +6,12 @@ use std::collections::HashMap;
 use super::rows::{self, SqlRow};
 use super::{SqlRun, ops};
 use crate::error::Error;
-use crate::store::api::batch::{MAX_BATCHED_RECORD_LEN, ReadResult};
+use crate::store::api::batch::ReadResult;
 use crate::store::{Record, RecordKey};
 
-/// Returns the SQL condition under which a batch may return a record.
-pub(in crate::store) fn is_small_record() -> String {
-    format!(
-        "coalesce(octet_length(body), 0) + coalesce(octet_length(checkpoint), 0) <= {MAX_BATCHED_RECORD_LEN}"
-    )
-}
+/// The SQL expression for the size of a record, which decides whether a batch returns it.
+pub(in crate::store) const RECORD_LEN: &str =
+    "coalesce(octet_length(body), 0) + coalesce(octet_length(checkpoint), 0)";
 
 /// Returns the result for each key, given the rows that a batch has found for these keys. The rows
 /// have the columns of `Read`. A large record has no state, so it fails to decode like a corrupt

@@ -50,11 +50,20 @@ pub(in crate::store) fn list_entry(row: &impl SqlRow) -> Result<Record, Error> {
     })
 }
 
+/// Decodes a row of `ReadWithoutPayload`, which has the columns of `List`.
+pub(in crate::store) fn read_without_payload(
+    row: &impl SqlRow,
+    key: &RecordKey,
+) -> Result<Record, Error> {
+    let record = list_entry(row)?;
+    key.check(record.key.scope(), record.key.key())?;
+    Ok(record)
+}
+
 /// Decodes a row of `Read`, which has the columns of `List`.
 pub(in crate::store) fn read(row: &impl SqlRow, key: &RecordKey) -> Result<Record, Error> {
-    let mut record = list_entry(row)?;
+    let mut record = read_without_payload(row, key)?;
     let cells = Cells { row, id: key.id() };
-    key.check(record.key.scope(), record.key.key())?;
     if record.state == RecordState::Completed {
         record.response = Some(Response::new(cells.number(9)?, cells.bytes(10)?));
     }

@@ -47,7 +47,7 @@ impl<C: Poolable> SharedCall<'_, C> {
         let request = || ClaimRequest::new(self.key, claim);
         let send_batch = |requests: &[&ClaimRequest], deadline| {
             let claims = requests.iter().map(|request| request.arguments());
-            self.store.claim_many(&claims.collect::<Vec<_>>(), deadline)
+            self.store.claim_small(&claims.collect::<Vec<_>>(), deadline)
         };
         self.share(claim.fingerprint.map_or(0, <[u8]>::len), request, send_batch, alone)
     }
