@@ -85,6 +85,7 @@ class StoredDigests(unittest.TestCase):
             "6e06f58e05cc23ea6c112fa2c68eb8a3",
             "007ceeadf7e6896b76d9816d958c687a",
             "headers:b613679a0814d9ec772f95d778c35fc5",
+            "gateway:b613679a0814d9ec772f95d778c35fc5",
             "guest:89e19ea97a5a26c6ff13d9768882316e",
             "guest:ce767167a12036748ce742597d69b249",
         ]
