@@ -12,7 +12,7 @@ use super::out::{DeferredOut, Out};
 use super::request::key_bytes;
 use super::response::{into_handle, onceflight_response};
 use super::table::{onceflight_table, table_ref};
-use crate::idempotency::internal::StoreTable;
+use crate::idempotency::internal::{StoreTable, block};
 use crate::response::Response;
 use crate::store::{Record, RecordKey, RecordState, Undecided};
 
@@ -65,11 +65,11 @@ pub unsafe extern "C" fn onceflight_inspect(
         write_json_array(table, records, |shared| {
             let scope = &shared.config().scope;
             if key.is_null() {
-                let found = shared.operation()?.some(&[scope], max)?;
+                let found = block(shared.operation()?.some(&[scope], max))?;
                 return Ok(found.iter().map(|record| record_json(record, None)).collect());
             }
             let key = RecordKey::new(scope, bytes(key, key_len, "key")?)?;
-            let record = shared.operation()?.read(&key)?;
+            let record = block(shared.operation()?.read(&key))?;
             let failure = shared.driver.failure_of(&key)?;
             Ok(record.iter().map(|record| record_json(record, failure.as_deref())).collect())
         })

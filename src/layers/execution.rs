@@ -235,6 +235,7 @@ impl LeadGuard {
         if let Some((status, data, ttl)) = settlement.completion() {
             lead.queue_response(&crate::Response::new(status, data), ttl);
         }
+        let lead = if settlement.frees_key() { lead.without_effect() } else { lead };
         lead.settle(move |lead| settlement.apply(&mut Some(lead)))
     }
 

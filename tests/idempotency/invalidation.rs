@@ -53,10 +53,12 @@ fn forget_spares_a_refresh_that_begins_before_its_reply_arrives() {
     assert_eq!(one.begin("report").replayed(), 2);
 }
 
-/// A leader probes its key with a claim before it writes the stale copy.
+/// A leader probes its key with a claim before it replaces the stale copy.
 #[test]
 fn lost_reply_to_the_probe_of_an_evicted_key_blocks_no_caller() {
     let [one, two] = processes(|table| table.ttl(LONG).stale_for(LONG).store_timeout(MAX_WAIT));
+    one.begin("report").lead().complete_for(response(0), Duration::from_millis(1)).unwrap();
+    wait_until("the expiry", || two.look_up("report").unwrap().is_none());
     let lead = one.begin("report").lead();
     let copy_claim = one.flaky.hold_next_reply(Operation::Claim);
     one.flaky.next(Operation::Claim, Fault::LoseReply);

@@ -24,11 +24,11 @@ suite_of_batches!(alone:
 );
 
 mod round_trips {
-    use super::{failed_batch_and_its_retry_take_few, failed_run_takes_at_most_five};
+    use super::{failed_batch_and_its_retry_take_few, failed_run_takes_four};
     use crate::harness::suite;
 
-    suite!(@postgres, POSTGRES, "postgres": alone: failed_batch_and_its_retry_take_few, failed_run_takes_at_most_five);
-    suite!(@redis, REDIS, "redis": alone: failed_batch_and_its_retry_take_few, failed_run_takes_at_most_five);
+    suite!(@postgres, POSTGRES, "postgres": alone: failed_batch_and_its_retry_take_few, failed_run_takes_four);
+    suite!(@redis, REDIS, "redis": alone: failed_batch_and_its_retry_take_few, failed_run_takes_four);
     suite!(@mysql, MYSQL, "mysql": alone: failed_batch_and_its_retry_take_few);
 }
 
@@ -154,13 +154,13 @@ fn failed_batch_and_its_retry_take_few(world: &World) {
     assert!((0..ATTEMPTS).any(takes_few));
 }
 
-/// The five are the claim, a read, two writes of the failure message, and the release.
-fn failed_run_takes_at_most_five(world: &World) {
+/// The four are the claim, two writes of the failure message, and the release.
+fn failed_run_takes_four(world: &World) {
     let (proxy, table) = table_behind_proxy(world);
     let count = |_| {
         let before = proxy.messages_received();
         table.try_run(unique(), || Err("it is down")).unwrap_err();
         proxy.messages_received() - before
     };
-    assert_eq!((0..ATTEMPTS).map(count).min(), Some(5));
+    assert_eq!((0..ATTEMPTS).map(count).min(), Some(4));
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::note::{NoteEnd, RequestNote};
-use crate::idempotency::internal::{Notes, OnTimer, SettledLead, Timer};
+use crate::idempotency::internal::{Notes, OnTimer, SettledLead, Timer, block};
 use crate::platform::clock::{NEVER, from_now};
 use crate::platform::sync::Mutex;
 use crate::store::{RecordKey, Token};
@@ -99,12 +99,12 @@ impl DelayedNote {
     }
 
     fn write(&self) {
-        self.note.write(&self.notes, &self.record, self.token, None);
+        block(self.note.write(&self.notes, &self.record, self.token, None));
     }
 
     fn end(&self, end: NoteEnd) {
         if self.note.was_sent() || matches!(end, NoteEnd::Evict(_)) {
-            self.note.finish(&self.notes, &self.record, self.token, end);
+            block(self.note.finish(&self.notes, &self.record, self.token, end));
         }
     }
 }

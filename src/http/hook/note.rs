@@ -65,52 +65,64 @@ impl RequestNote {
     }
 
     /// Stores the note with the lead's token, replacing the note of an earlier leader.
-    pub fn write(&self, notes: &Notes, record: &RecordKey, token: Token, lease: Option<Duration>) {
+    pub async fn write(
+        &self,
+        notes: &Notes,
+        record: &RecordKey,
+        token: Token,
+        lease: Option<Duration>,
+    ) {
         let key = Notes::key_of(record);
         if notes.is_backing_off(&key) {
             return;
         }
-        let write = |call: &Call<'_>| self.claim(call, &key, token);
-        let _ = self.sent.set(notes.try_call(&key, lease, write).flatten());
+        let call = notes.start_call(lease);
+        let epoch = notes.try_call(&call, &key, self.claim(&call, &key, token)).await;
+        let _ = self.sent.set(epoch.flatten());
     }
 
     /// Deletes the note or shortens its lease. The note must have been sent to the store.
-    pub fn finish(&self, notes: &Notes, record: &RecordKey, token: Token, end: NoteEnd) {
+    pub async fn finish(&self, notes: &Notes, record: &RecordKey, token: Token, end: NoteEnd) {
         let key = Notes::key_of(record);
         let held = self.sent.get().copied().flatten().map(|epoch| Held { token, epoch });
+        let call = notes.start_call(None);
         match end {
             NoteEnd::Keep => {}
             NoteEnd::Expire(ttl) => {
                 if let Some(held) = held {
                     let lease = Some(ttl.min(MAX_AGE));
-                    let _ = notes.try_call(&key, None, |call| call.renew(&key, held, lease));
+                    let _ = notes.try_call(&call, &key, call.renew(&key, held, lease)).await;
                 }
             }
-            NoteEnd::Evict(timing) => notes.evict(record, timing),
+            NoteEnd::Evict(timing) => notes.evict(record, timing).await,
             NoteEnd::Delete(timing) => {
-                let delete = |call: &Call<'_>| match held {
-                    Some(held) => {
-                        let cancel = Release::Cancel { successor: false, keep: Duration::ZERO };
-                        call.release(&key, held, cancel).map(drop)
-                    }
-                    None => call.withdraw(&key, token),
+                let delete = async {
+                    let Some(held) = held else { return call.withdraw(&key, token).await };
+                    let cancel = Release::Cancel { successor: false, keep: Duration::ZERO };
+                    call.release(&key, held, cancel).await.map(drop)
                 };
-                if timing == Timing::Deferred || notes.try_call(&key, None, delete).is_none() {
-                    notes.withdraw_later(key, token);
+                if timing == Timing::Deferred || notes.try_call(&call, &key, delete).await.is_none()
+                {
+                    notes.withdraw_later(key.clone(), token);
                 }
             }
         }
     }
 
     /// Claims the note's record, and returns its epoch.
-    fn claim(&self, call: &Call<'_>, key: &RecordKey, token: Token) -> Result<Option<u64>, Error> {
+    async fn claim(
+        &self,
+        call: &Call<'_>,
+        key: &RecordKey,
+        token: Token,
+    ) -> Result<Option<u64>, Error> {
         let bytes = Notes::encode(&self.text);
         let claim = internal_claim(token, Some(&bytes), Some(MAX_AGE));
         let claim = Claim { keep: Some(Duration::ZERO), take_over: true, ..claim };
-        let mut claimed = call.claim(key, &claim)?;
+        let mut claimed = call.claim(key, &claim).await?;
         if !matches!(claimed, Claimed::Lead(_)) {
-            call.evict(key)?;
-            claimed = call.claim(key, &claim)?;
+            call.delete(key).await?;
+            claimed = call.claim(key, &claim).await?;
         }
         Ok(if let Claimed::Lead(grant) = claimed { Some(grant.epoch) } else { None })
     }

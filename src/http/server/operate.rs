@@ -8,7 +8,7 @@ use crate::fingerprint::Fingerprint;
 use crate::http::legacy::copy::without_copies;
 use crate::http::name::extends;
 use crate::idempotency::IdempotencyTable;
-use crate::idempotency::internal::Call;
+use crate::idempotency::internal::{Call, block};
 use crate::store::RecordKey;
 
 impl Idempotency {
@@ -75,7 +75,7 @@ fn find_with_suffix(call: &Call<'_>, name: &RecordKey) -> Result<Vec<RecordKey>,
     let mut found = Vec::new();
     let mut after = None;
     loop {
-        let page = match call.list(name.scope(), after, PAGE) {
+        let page = match block(call.list(name.scope(), after, PAGE)) {
             // A scan that timed out resumes where it stopped.
             Err(error) if error.kind() == ErrorKind::Timeout && call.has_time() => {
                 continue;

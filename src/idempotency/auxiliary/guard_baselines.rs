@@ -38,19 +38,22 @@ pub(in crate::idempotency) enum Version {
 
 impl Baselines {
     /// Reads and saves the baseline for the new guard of `key`.
-    pub fn save(&self, calls: &Calls, guard: u64, key: &RecordKey) {
+    pub async fn save(&self, calls: &Calls, guard: u64, key: &RecordKey) {
         let call = calls.start(Purpose::OPERATION);
-        let read_copy = || match call.read(&AuxRecord::StaleCopy.key_of(key)) {
-            Ok(copy) => copy.map_or(Version::Missing, |copy| Version::Epoch(copy.epoch)),
-            Err(_) => Version::Unknown,
-        };
-        let (record, copy) = match call.read(key) {
-            Ok(Some(record)) if record.state == RecordState::InProgress => {
-                (Version::Epoch(record.epoch), Version::Unknown)
+        let (record, may_change_copy) = match call.read(key).await {
+            Ok(Some(record)) => {
+                (Version::Epoch(record.epoch), record.state == RecordState::InProgress)
             }
-            Ok(Some(record)) => (Version::Epoch(record.epoch), read_copy()),
-            Ok(None) => (Version::Missing, read_copy()),
-            Err(_) => (Version::Unknown, Version::Unknown),
+            Ok(None) => (Version::Missing, false),
+            Err(_) => (Version::Unknown, true),
+        };
+        let copy = if may_change_copy {
+            Version::Unknown
+        } else {
+            match call.read(&AuxRecord::StaleCopy.key_of(key)).await {
+                Ok(copy) => copy.map_or(Version::Missing, |copy| Version::Epoch(copy.epoch)),
+                Err(_) => Version::Unknown,
+            }
         };
         let mut baselines = self.0.lock();
         if baselines.len() >= MAX_BASELINES {

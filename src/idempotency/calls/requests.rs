@@ -1,15 +1,15 @@
 //! The methods of [`Store`](crate::store::Store), as requests of a [`Call`].
 //!
-//! A batch returns an error only if its server has stalled. The caller makes a single request for
-//! each key that has no result.
+//! Every request is `async`, so that no member of a batch can block the others. A request that has
+//! a batch method is posted first. Any other request waits for a thread.
 
 #![allow(clippy::disallowed_methods, reason = "this is the one place that calls the store")]
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Call;
 use super::call::Access::{Read, Write};
+use super::posted::{Answer, Posted, Request};
 use crate::error::{Error, ErrorKind};
 use crate::store::api::call_context;
 use crate::store::{
@@ -17,142 +17,196 @@ use crate::store::{
     Settled, Token, Undecided,
 };
 
-/// Implements requests that need no rule of their own.
-macro_rules! forward {
-    ($($access:ident fn $method:ident($($name:ident: $type:ty),*) -> $output:ty;)*) => {$(
-        pub fn $method(&self, $($name: $type),*) -> Result<$output, Error> {
-            self.single($access, |store, deadline| store.$method($($name,)* deadline))
+/// Implements the requests that concern no single record.
+macro_rules! queries {
+    ($(fn $method:ident($($name:ident: $type:ty),*) -> $output:ty;)*) => {$(
+        pub async fn $method(&self, $($name: $type),*) -> Result<$output, Error> {
+            self.wait_for_thread().await;
+            let result = self.send(Read, |store, deadline| store.$method($($name,)* deadline));
+            self.record_health(Read, &result);
+            result
+        }
+    )*};
+}
+
+/// Implements the writes that have neither a batch method nor a rule of their own.
+macro_rules! single_writes {
+    ($(fn $method:ident($($name:ident: $type:ty),*) -> $output:ty;)*) => {$(
+        pub async fn $method(&self, key: &RecordKey, $($name: $type),*) -> Result<$output, Error> {
+            self.wait_for_thread().await;
+            self.single(key, Write, |store, deadline| store.$method(key, $($name,)* deadline))
         }
     )*};
 }
 
 impl Call<'_> {
-    forward! {
-        Write fn checkpoint(key: &RecordKey, held: Held, data: &[u8]) -> Settled;
-        Write fn forget(key: &RecordKey) -> bool;
-        Write fn evict(key: &RecordKey) -> bool;
-        Read fn read(key: &RecordKey) -> Option<Record>;
-        Read fn list(scope: &[u8], after: Option<RecordId>, max: usize) -> Vec<Record>;
-        Read fn undecided(max: usize) -> Vec<Undecided>;
-        Read fn listen() -> Box<dyn News>;
+    queries! {
+        fn list(scope: &[u8], after: Option<RecordId>, max: usize) -> Vec<Record>;
+        fn undecided(max: usize) -> Vec<Undecided>;
+        fn listen() -> Box<dyn News>;
     }
 
     #[cfg(feature = "capi-core")]
-    forward! {
-        Read fn some(scopes: &[&[u8]], max: usize) -> Vec<Record>;
+    queries! {
+        fn some(scopes: &[&[u8]], max: usize) -> Vec<Record>;
     }
 
     #[cfg(feature = "http")]
-    forward! {
-        Read fn is_empty() -> bool;
+    queries! {
+        fn is_empty() -> bool;
     }
 
-    pub fn claim(&self, key: &RecordKey, claim: &Claim<'_>) -> Result<Claimed, Error> {
+    single_writes! {
+        fn checkpoint(held: Held, data: &[u8]) -> Settled;
+        fn forget() -> bool;
+        fn evict() -> bool;
+    }
+
+    pub async fn claim(&self, key: &RecordKey, claim: &Claim<'_>) -> Result<Claimed, Error> {
+        if let Some(Answer::Claimed(claimed)) = self.share(key, || Request::claim(claim)).await? {
+            return Ok(claimed);
+        }
         self.admit(key, claim.following.is_none(), || {
-            self.single(Write, |store, deadline| store.claim(key, claim, deadline))
+            self.single(key, Write, |store, deadline| store.claim(key, claim, deadline))
         })
     }
 
-    /// Claims keys of one server.
-    pub fn claim_many(
-        &self,
-        claims: &[(&RecordKey, Claim<'_>)],
-    ) -> Result<Vec<Option<Claimed>>, Error> {
-        let Some((key, _)) = claims.first() else { return Ok(Vec::new()) };
-        let is_new = claims.iter().any(|(_, claim)| claim.following.is_none());
-        self.admit(key, is_new, || {
-            self.batch(Write, |store, deadline| store.claim_many(claims, deadline))
-        })
-    }
-
-    pub fn renew(
+    pub async fn renew(
         &self,
         key: &RecordKey,
         held: Held,
         lease: Option<Duration>,
     ) -> Result<Settled, Error> {
-        let result = self.single(Write, |store, deadline| store.renew(key, held, lease, deadline));
+        if self.share(key, || Request::Renew(held, lease)).await?.is_some() {
+            return Ok(Settled::Done);
+        }
+        let result =
+            self.single(key, Write, |store, deadline| store.renew(key, held, lease, deadline));
         self.record_heartbeat(key, &result);
         result
     }
 
-    /// Renews leads of one server.
-    pub fn renew_many(
+    /// Renews leads of one server. A lead without a successful result needs a request of its own.
+    pub async fn renew_many(
         &self,
         leads: &[(&RecordKey, Held)],
         lease: Option<Duration>,
     ) -> Result<Vec<bool>, Error> {
         let Some((key, _)) = leads.first() else { return Ok(Vec::new()) };
+        self.wait_for_thread().await;
         let result = self.batch(Write, |store, deadline| store.renew_many(leads, lease, deadline));
         self.record_heartbeat(key, &result);
         result
     }
 
-    pub fn complete(
+    pub async fn complete(
         &self,
         key: &RecordKey,
         held: Held,
         response: &Response,
         ttl: Duration,
     ) -> Result<Settled, Error> {
-        self.single(Write, |store, deadline| {
+        if self.share(key, || Request::Complete(held, response.clone(), ttl)).await?.is_some() {
+            return Ok(Settled::Done);
+        }
+        self.single(key, Write, |store, deadline| {
             let complete = || store.complete(key, held, response, ttl, deadline);
             let (settled, is_forgotten) = call_context::detect_forget(key.id(), complete);
-            self.forgotten.set(is_forgotten.then(|| key.id()));
+            self.set_forgotten(is_forgotten.then(|| key.id()));
             settled
         })
     }
 
-    pub fn complete_many(&self, completions: &[Completion<'_>]) -> Result<Vec<bool>, Error> {
-        self.batch(Write, |store, deadline| store.complete_many(completions, deadline))
-    }
-
-    pub fn release(&self, key: &RecordKey, held: Held, release: Release) -> Result<Settled, Error> {
-        self.single(Write, |store, deadline| store.release(key, held, release, deadline))
-            .inspect(|_| self.count_release())
-    }
-
-    pub fn release_many(
+    /// Sends completions of distinct records in one round trip, if one server has them all. Returns
+    /// whether each has succeeded. The others need a request of their own.
+    pub async fn complete_together(
         &self,
-        releases: &[(&RecordKey, Held, Release)],
+        completions: &[Completion<'_>],
     ) -> Result<Vec<bool>, Error> {
-        self.batch(Write, |store, deadline| store.release_many(releases, deadline)).inspect(
-            |accepted| {
-                if accepted.contains(&true) {
-                    self.count_release();
-                }
-            },
-        )
+        let mut servers = completions.iter().map(|completion| self.calls.server_of(completion.key));
+        let first_server = servers.next();
+        if completions.len() < 2 || servers.any(|server| Some(server) != first_server) {
+            return Ok(vec![false; completions.len()]);
+        }
+        let requests = completions.iter().map(|&Completion { key, held, response, ttl }| {
+            self.posted(key, Request::Complete(held, response.clone(), ttl))
+        });
+        let answers = self.share_all(requests.collect()).await;
+        answers.into_iter().map(|answer| Ok(answer.transpose()?.is_some())).collect()
     }
 
-    pub fn withdraw(&self, key: &RecordKey, token: Token) -> Result<(), Error> {
-        self.single(Write, |store, deadline| store.withdraw(key, token, deadline))
-            .inspect(|()| self.count_release())
+    pub async fn release(
+        &self,
+        key: &RecordKey,
+        held: Held,
+        release: Release,
+    ) -> Result<Settled, Error> {
+        let settled = match self.share(key, || Request::Release(held, release)).await? {
+            Some(_) => Settled::Done,
+            None => self.single(key, Write, |store, deadline| {
+                store.release(key, held, release, deadline)
+            })?,
+        };
+        self.calls.record_release();
+        Ok(settled)
     }
 
-    fn count_release(&self) {
-        self.calls.0.releases.fetch_add(1, Ordering::Relaxed);
+    pub async fn withdraw(&self, key: &RecordKey, token: Token) -> Result<(), Error> {
+        self.wait_for_thread().await;
+        self.single(key, Write, |store, deadline| store.withdraw(key, token, deadline))?;
+        self.calls.record_release();
+        Ok(())
     }
 
-    pub(super) fn read_many(&self, keys: &[&RecordKey]) -> Result<Vec<Option<Record>>, Error> {
-        self.batch(Read, |store, deadline| store.read_many(keys, deadline))
+    /// Like [`evict`](Self::evict), but can join a batch, which doesn't say whether a record existed.
+    pub async fn delete(&self, key: &RecordKey) -> Result<(), Error> {
+        if self.share(key, || Request::Evict).await?.is_none() {
+            self.evict(key).await?;
+        }
+        Ok(())
     }
 
-    pub(super) fn evict_many(&self, keys: &[&RecordKey]) -> Result<Vec<bool>, Error> {
-        self.batch(Write, |store, deadline| store.evict_many(keys, deadline))
+    pub async fn read(&self, key: &RecordKey) -> Result<Option<Record>, Error> {
+        if let Some(Answer::Record(record)) = self.share(key, || Request::Read).await? {
+            return Ok(record.map(|record| *record));
+        }
+        self.single(key, Read, |store, deadline| store.read(key, deadline))
     }
 
-    pub fn check_durability(&self, key: &RecordKey) -> Result<(), Error> {
-        self.single(Read, |store, deadline| store.check_durability(key, deadline)).inspect_err(
-            |error| {
-                if error.kind() == ErrorKind::Invalid {
-                    self.calls.0.health.record_rejection(error);
-                }
-            },
-        )
+    /// Reads distinct records in one round trip for each server.
+    pub async fn read_all(&self, keys: &[&RecordKey]) -> Vec<Result<Option<Record>, Error>> {
+        let requests = keys.iter().map(|key| self.posted(key, Request::Read)).collect();
+        let mut results = Vec::new();
+        let mut outage: Option<Error> = None;
+        for (key, answer) in keys.iter().zip(self.share_all(requests).await) {
+            results.push(match (answer, &outage) {
+                (Some(Ok(Answer::Record(record))), _) => Ok(record.map(|record| *record)),
+                (Some(Err(error)), _) => Err(error),
+                (_, Some(error)) => Err(error.clone()),
+                _ => self.read(key).await.inspect_err(|error| {
+                    outage = self.is_outage(error).then(|| error.clone());
+                }),
+            });
+        }
+        results
     }
 
-    pub fn purge(&self, max: usize) -> Result<usize, Error> {
+    pub async fn check_durability(&self, key: &RecordKey) -> Result<(), Error> {
+        if self.share(key, || Request::CheckDurability).await?.is_some() {
+            return Ok(());
+        }
+        let result =
+            self.single(key, Read, |store, deadline| store.check_durability(key, deadline));
+        if let Err(error) = &result
+            && error.kind() == ErrorKind::Invalid
+        {
+            self.calls.0.health.record_rejection(error);
+        }
+        result
+    }
+
+    pub async fn purge(&self, max: usize) -> Result<usize, Error> {
+        self.wait_for_thread().await;
         let result = self.send(Write, |store, deadline| store.purge(max, deadline));
         if self.shows_health(&result) {
             self.calls.0.health.record_purge(&result);
@@ -160,7 +214,74 @@ impl Call<'_> {
         result
     }
 
-    pub fn keep_up(&self) -> Option<Duration> {
+    pub async fn keep_up(&self) -> Option<Duration> {
+        self.wait_for_thread().await;
         self.send(Read, |store, deadline| Ok(store.keep_up(deadline))).unwrap_or_default()
+    }
+
+    /// Sends requests of one kind to one server, and returns the answers in order. A request
+    /// without an answer must be sent alone. An error means that the server has stalled.
+    pub(super) fn send_batch(&self, requests: &[&Posted]) -> Result<Vec<Option<Answer>>, Error> {
+        /// Collects the arguments of the requests, all of which match the pattern.
+        macro_rules! arguments {
+            ($key:ident, $request:pat => $arguments:expr) => {{
+                let arguments =
+                    requests.iter().filter_map(|posted| match (&posted.key, &posted.request) {
+                        ($key, $request) => Some($arguments),
+                        _ => None,
+                    });
+                arguments.collect::<Vec<_>>()
+            }};
+        }
+
+        let Some(Posted { key: first_key, request, .. }) = requests.first() else {
+            return Ok(Vec::new());
+        };
+        let successes = match request {
+            Request::Claim(..) => {
+                let claims = arguments!(key, Request::Claim(bare, fingerprint) => {
+                    (key, Claim { fingerprint: fingerprint.as_deref(), ..*bare })
+                });
+                let is_new = claims.iter().any(|(_, claim)| claim.following.is_none());
+                let results = self.admit(first_key, is_new, || {
+                    self.batch(Write, |store, deadline| store.claim_many(&claims, deadline))
+                })?;
+                return Ok(results
+                    .into_iter()
+                    .map(|claimed| claimed.map(Answer::Claimed))
+                    .collect());
+            }
+            Request::Read => {
+                let keys = arguments!(key, Request::Read => key);
+                let records =
+                    self.batch(Read, |store, deadline| store.read_many(&keys, deadline))?;
+                let answer = |record: Option<Record>| Some(Answer::Record(record.map(Box::new)));
+                return Ok(records.into_iter().map(answer).collect());
+            }
+            Request::Renew(_, lease) => {
+                let leads = arguments!(key, Request::Renew(held, _) => (key, *held));
+                self.batch(Write, |store, deadline| store.renew_many(&leads, *lease, deadline))
+            }
+            Request::Complete(..) => {
+                let completions = arguments!(key, Request::Complete(held, response, ttl) => {
+                    Completion { key, held: *held, response, ttl: *ttl }
+                });
+                self.batch(Write, |store, deadline| store.complete_many(&completions, deadline))
+            }
+            Request::Release(..) => {
+                let releases =
+                    arguments!(key, Request::Release(held, release) => (key, *held, *release));
+                self.batch(Write, |store, deadline| store.release_many(&releases, deadline))
+            }
+            Request::Evict => {
+                let keys = arguments!(key, Request::Evict => key);
+                self.batch(Write, |store, deadline| store.evict_many(&keys, deadline))
+            }
+            // Durability is a property of the server, so one check serves all its keys.
+            Request::CheckDurability => self.batch(Read, |store, deadline| {
+                store.check_durability(first_key, deadline).map(|()| vec![true; requests.len()])
+            }),
+        }?;
+        Ok(successes.into_iter().map(|is_done| is_done.then_some(Answer::Done)).collect())
     }
 }

@@ -8,7 +8,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use super::housekeeper::Cleanup;
+use super::cleanup::Cleanup;
 use crate::store::RecordKey;
 
 /// Maximum number of remembered handovers. The table still finishes an older settlement, but its

@@ -13,17 +13,18 @@
 //! for [`BACKOFF`], and the housekeeper deletes the notes that remain.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
+use super::cleanup::Cleanup;
 use super::hook::{SettledLead, Settlement};
-use super::housekeeper::{Cleanup, Housekeeper};
+use super::housekeeper::Housekeeper;
 use crate::error::Error;
 use crate::idempotency::auxiliary::keys::AuxRecord;
-use crate::idempotency::calls::{Call, Calls, Purpose};
+use crate::idempotency::calls::{Call, Calls, Purpose, block, caught};
 use crate::idempotency::workers::pool::{Lane, OnTimer, Timer, WorkerPool};
 use crate::platform::clock::{self, Timestamp, from_now};
-use crate::platform::signals::catch_panic;
 use crate::platform::sync::Mutex;
 use crate::store::{RecordKey, Token, Undecided};
 
@@ -83,7 +84,7 @@ impl Notes {
     /// Reads a record's note into `record`. If `record` has no age or no failure message, the
     /// note's age or text is used for that field.
     pub(in crate::idempotency) fn read_into(&self, record: &mut Undecided) -> Result<(), Error> {
-        let note = self.calls.start(Purpose::OPERATION).read(&Self::key_of(&record.key))?;
+        let note = block(self.calls.start(Purpose::OPERATION).read(&Self::key_of(&record.key)))?;
         let bytes = note.and_then(|note| note.fingerprint);
         if let Some((time, text)) = bytes.as_deref().and_then(<[u8]>::split_first_chunk) {
             let text = String::from_utf8_lossy(text).into_owned();
@@ -96,21 +97,23 @@ impl Notes {
     }
 
     /// Deletes a record's note, whichever lead wrote it.
-    pub fn evict(&self, record: &RecordKey, timing: Timing) {
+    pub async fn evict(&self, record: &RecordKey, timing: Timing) {
         if !self.calls.supports_notes() {
             return;
         }
         let key = Self::key_of(record);
-        let evict = |call: &Call<'_>| call.evict(&key);
-        if timing == Timing::Deferred || self.try_call(&key, None, evict).is_none() {
+        let call = self.start_call(None);
+        if timing == Timing::Deferred
+            || self.try_call(&call, &key, call.delete(&key)).await.is_none()
+        {
             self.housekeeper.delete_note(key, Cleanup::Evict);
         }
     }
 
     /// Deletes the lost leader's note once a recovery has completed the key.
-    pub fn clear_if_recovered(&self, lead: &SettledLead<'_>) {
+    pub async fn clear_if_recovered(&self, lead: &SettledLead<'_>) {
         if lead.has_recovered && matches!(lead.settlement, Settlement::Completed(..)) {
-            self.evict(lead.key, lead.timing);
+            self.evict(lead.key, lead.timing).await;
         }
     }
 
@@ -119,20 +122,23 @@ impl Notes {
         self.housekeeper.delete_note(note, Cleanup::Withdraw(token));
     }
 
-    /// Makes a store call for a note. If `lease` is given, the timeout is at most an eighth of it.
-    /// Returns `None` if the call fails or is skipped.
-    pub fn try_call<T>(
+    /// Starts a call for a note. If `lease` is given, the timeout is at most an eighth of it.
+    pub fn start_call(&self, lease: Option<Duration>) -> Call<'_> {
+        let limit = lease.map_or(TIMEOUT, |lease| TIMEOUT.min(lease / 8));
+        self.calls.start(Purpose::Optional { limit })
+    }
+
+    /// Makes the `requests` of `call`. Returns `None` if they fail or are skipped.
+    pub async fn try_call<T>(
         &self,
+        call: &Call<'_>,
         note: &RecordKey,
-        lease: Option<Duration>,
-        requests: impl FnOnce(&Call<'_>) -> Result<T, Error>,
+        requests: impl Future<Output = Result<T, Error>>,
     ) -> Option<T> {
         if self.is_backing_off(note) {
             return None;
         }
-        let limit = lease.map_or(TIMEOUT, |lease| TIMEOUT.min(lease / 8));
-        let call = self.calls.start(Purpose::Optional { limit });
-        let result = catch_panic(|| requests(&call)).and_then(Result::ok);
+        let result = caught(pin!(requests)).await.and_then(Result::ok);
         // A busy pool extends the deadline. Late notes would then keep delaying other calls.
         if result.is_none() || !call.has_time() {
             let server = self.calls.server_of(note);

@@ -24,7 +24,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::calls::{Calls, Purpose};
+use crate::idempotency::calls::{Calls, Purpose, block};
 use crate::idempotency::workers::notify::Notify;
 use crate::idempotency::workers::pool::WorkerPool;
 use crate::platform::clock::{self, Timestamp};
@@ -275,7 +275,7 @@ impl Shared {
                 }
                 connection = None;
             } else {
-                let listen = || self.calls.start(Purpose::OPTIONAL).listen();
+                let listen = || block(self.calls.start(Purpose::OPTIONAL).listen());
                 connection = catch_panic(listen).and_then(Result::ok);
                 if connection.is_some() {
                     self.set_phase(ListenerPhase::Listening);

@@ -2,6 +2,7 @@
 
 use std::array;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::Error;
@@ -23,8 +24,9 @@ use crate::response::Response;
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct RecordKey {
     id: RecordId,
-    scope: Box<[u8]>,
-    key: Box<[u8]>,
+    /// The scope, followed by the key. A request that waits for a batch holds a clone.
+    bytes: Arc<[u8]>,
+    scope_len: usize,
 }
 
 impl RecordKey {
@@ -48,7 +50,7 @@ impl RecordKey {
             return Err(Error::new(crate::ErrorKind::TooLarge, detail));
         }
         let id = RecordId(*Fingerprint::of([scope, key]).as_bytes());
-        Ok(Self { id, scope: scope.into(), key: key.into() })
+        Ok(Self { id, bytes: [scope, key].concat().into(), scope_len: scope.len() })
     }
 
     /// Returns the hash of the scope and key. It is computed by [`Fingerprint::of`], so it is the
@@ -59,12 +61,12 @@ impl RecordKey {
 
     /// Returns the scope.
     pub fn scope(&self) -> &[u8] {
-        &self.scope
+        &self.bytes[..self.scope_len]
     }
 
     /// Returns the key.
     pub fn key(&self) -> &[u8] {
-        &self.key
+        &self.bytes[self.scope_len..]
     }
 
     /// Checks that the record stored under this ID has this scope and key, to detect hash
@@ -73,7 +75,7 @@ impl RecordKey {
     /// # Errors
     /// [`Store`](crate::ErrorKind::Store) if the scope or key differs.
     pub fn check(&self, scope: &[u8], key: &[u8]) -> Result<(), Error> {
-        if *self.scope == *scope && *self.key == *key {
+        if self.scope() == scope && self.key() == key {
             return Ok(());
         }
         Err(Error::store(format!(

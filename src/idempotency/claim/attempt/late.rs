@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use super::{ClaimAttempt, ClaimState, MIN_STORE_TIMEOUT, Next, Transition};
-use crate::error::{Error, ErrorKind};
+use crate::error::ErrorKind;
+use crate::idempotency::calls::no_response;
 use crate::platform::clock::{self, Timestamp};
 use crate::table::internal::BytesQuery;
 
@@ -64,8 +65,4 @@ impl ClaimAttempt {
         }
         Ok(Next::Continue(ClaimState::Joining))
     }
-}
-
-pub(in crate::idempotency::claim) fn no_response() -> Error {
-    Error::store("the store hasn't responded in time; check it, or try again later")
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::idempotency::auxiliary::missed_responses::Records;
+use crate::idempotency::calls::block;
 use crate::idempotency::claim_request::ClaimRequest;
 use crate::idempotency::group::{SeenLead, Sequence};
 use crate::idempotency::table::StoreTable;
@@ -144,7 +145,7 @@ impl Search {
         self.next_request = from_now(REQUEST_INTERVAL);
         // The store also reports a later epoch after a `forget` of the awaited lead, and for a
         // further attempt. Neither has replaced a response.
-        let record = records.call().read(&records.key)?;
+        let record = block(records.call().read(&records.key))?;
         if record.is_some_and(|record| record.epoch == awaited.epoch || record.attempt > 1) {
             self.ignored_epoch = Some(current.epoch);
         } else if let Some(ticket) = records.request()? {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{Housekeeper, PURGE_BATCH};
-use crate::idempotency::calls::Purpose;
+use crate::idempotency::calls::{Purpose, block};
 use crate::store::Token;
 
 /// The average number of leads per final purge. The choice is random, because the tables of such a
@@ -30,7 +30,8 @@ impl Housekeeper {
         // A closed table has released the store's file. The guard closes that file again, because a
         // forked child could otherwise not open it.
         let _attachment = self.calls.store().attach_table();
-        let _ = self.calls.start(Purpose::Optional { limit: TIMEOUT }).purge(batch_size(leads));
+        let _ =
+            block(self.calls.start(Purpose::Optional { limit: TIMEOUT }).purge(batch_size(leads)));
     }
 }
 
