@@ -4,8 +4,9 @@ import pickle
 from contextlib import suppress
 from copy import deepcopy
 from functools import wraps
-from unittest import mock
+from unittest import mock, skipIf
 
+import django
 import django_views
 import once_cases
 from django.conf import settings
@@ -314,6 +315,17 @@ class UsersUnderLocks(once_cases.Views):
         with self.assertNumQueries(0):
             self.assertIs(user.profile, profiles[0])
             self.assertEqual((user.profile.balance, user.profile.may_pay, user.profile.user), (0, False, user))
+
+    @skipIf(django.VERSION < (6, 1), "fetch modes need Django 6.1")
+    def test_a_user_who_forbids_lazy_queries_is_reloaded(self):
+        def log_in(request):
+            Profile.objects.create(user=User.objects.get())
+            request.user = User.objects.select_related("profile").fetch_mode(models.FETCH_RAISE).get()
+            Profile.objects.update(balance=0)
+
+        user = self.seen_by_view(log_in)
+        self.assertEqual((user.last_name, user.profile.balance), ("spent", 0))
+        self.assertEqual([instance._state.fetch_mode for instance in (user, user.profile)], [models.FETCH_RAISE] * 2)
 
     def test_a_related_object_that_was_replaced_is_loaded(self):
         def load_profile(request):

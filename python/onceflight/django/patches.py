@@ -1,4 +1,4 @@
-"""Changes a database connection for the duration of a block."""
+"""Changes a database connection or another object for the duration of a block."""
 
 from __future__ import annotations
 
