@@ -129,6 +129,9 @@ class Site(Case):
     def deny(self):
         raise HTTPException(403)
 
+    def raise_not_found(self):
+        raise HTTPException(404)
+
     def call_operator(self, name, *arguments, **names):
         with Session(self.engine) as session, session.begin():
             return getattr(onceflight.sqlalchemy, name)(session, *arguments, **names)
@@ -138,7 +141,7 @@ class Site(Case):
             return connection.execute(text(query)).all()
 
 
-class Shared(once_cases.Keys, once_cases.Commits, once_cases.Payments, Site):
+class Shared(once_cases.Keys, once_cases.Commits, once_cases.Rejections, once_cases.Payments, Site):
     pass
 
 

@@ -11,7 +11,7 @@ from typing import Annotated
 import httpx
 from databases import needs_postgres
 from fastapi import BackgroundTasks, Depends, FastAPI, Request
-from fastapi.responses import StreamingResponse
+from fastapi.responses import RedirectResponse, StreamingResponse
 from fastapi.testclient import TestClient
 from fastapi_app import Base, Case, Order
 from sqlalchemy import create_engine, event, func, select, text
@@ -146,6 +146,23 @@ class Sessions(Case):
 
         for how in "loud", "quiet":
             self.assertEqual(self.twice(f"/{how}")[1].headers["Onceflight-Problem"], "outcome-unknown")
+
+    def test_a_307_is_stored_only_if_a_dependency_commits_the_order(self):
+        def get_session(commits: bool):
+            with Session(self.engine) as session:
+                yield session
+                if commits:
+                    session.commit()
+
+        @self.app.post("/{commits}")
+        @once
+        def order(session: Annotated[Session, Depends(get_session)]):
+            session.add(self.charge())
+            session.flush()
+            return RedirectResponse("/ticket")
+
+        replays = [self.twice(path)[1].headers.get("Idempotent-Replayed") for path in ("/true", "/false")]
+        self.assertEqual((replays, self.orders()), (["true", None], ["tea"]))
 
     def test_a_failed_email_does_not_roll_back_the_order(self):
         for only_database in False, True:

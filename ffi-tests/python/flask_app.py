@@ -185,6 +185,9 @@ class Site(Case):
     def deny(self):
         abort(403)
 
+    def raise_not_found(self):
+        abort(404)
+
     def call_operator(self, name, *arguments, **names):
         with self.app.app_context():
             result = getattr(onceflight.sqlalchemy, name)(self.db.session, *arguments, **names)

@@ -17,6 +17,10 @@ class Payments(once_cases.Payments, Site):
     pass
 
 
+class Rejections(once_cases.Rejections, Site):
+    pass
+
+
 class ReturnUrls(once_cases.ReturnUrls, Site):
     pass
 
@@ -106,7 +110,7 @@ class RepeatableOnSqlite(Case):
 
 
 for server in Postgres, Mysql:
-    for cases in Payments, Locks, Repeatable:
+    for cases in Payments, Rejections, Locks, Repeatable:
         on(server, cases)
     on(server, Payments, "AUTOCOMMIT", repeats=True)
 on(Postgres, Locks, "REPEATABLE READ")

@@ -12,7 +12,7 @@ from unittest import mock
 
 from onceflight import NothingHappened, sql
 from onceflight._http.rules import Answer
-from onceflight._once import leases, recovery, responses
+from onceflight._once import corrections, leases, recovery, responses
 from onceflight._once.bodies import from_bytes
 from onceflight._once.callers import caller_of
 from onceflight._once.forms import FORM, hidden_field
@@ -96,6 +96,23 @@ class Lifecycle(Sqlite, unittest.TestCase):
         self.assertEqual(replayed.headers, [("Location", "/7/"), ("Idempotent-Replayed", "true")])
         other = self.begin(ORDER, user=6).early_response
         self.assertEqual((other.code, "Location" in dict(other.headers)), (409, False))
+
+    def test_a_duplicate_of_a_correction_never_removes_its_response(self):
+        put_row = Records.put_row
+
+        def let_duplicate_overtake(*arguments):
+            with mock.patch.object(Records, "put_row", put_row):
+                self.begin(body=b"a=2").settle(PAID)
+            put_row(*arguments)
+
+        rejected = self.begin()
+        rejected.note_binding_rows()
+        rejected.settle(Answer(400, [], b"invalid"))
+        # Both requests use one connection, on which their transactions could not overlap.
+        self.transact = lambda use, **_: use(self.records)
+        with mock.patch.object(corrections, "CORRECTION_DELAY", 0):
+            with mock.patch.object(Records, "put_row", let_duplicate_overtake):
+                self.assertEqual(self.begin(body=b"a=2").early_response.body, b"paid")
 
     def test_a_uuid_is_case_insensitive(self):
         for first, again in (str.lower, str.upper), (str.upper, str.lower):

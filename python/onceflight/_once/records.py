@@ -234,7 +234,7 @@ class Records:
         return self._call_bool("release", scope=name.scope, key=name.key)
 
     def get_row(self, name: Name, place: bytes = b"") -> Optional[bytes]:
-        """Returns the body of an auxiliary row, if it exists."""
+        """Returns the body of an auxiliary row or of a completed record, if it exists."""
         return dict(self._call("get_row", scope=name.scope, key=name.key, place=place)).get("body")
 
     def put_row(self, name: Name, lead: SqlLead, body: bytes, ttl: Optional[float] = None) -> None:
