@@ -306,8 +306,6 @@ class Endpoints(Case):
         self.assertEqual(self.post("/thread").json(), ["tea", False])
 
     def test_a_body_error_is_raised_in_the_endpoint(self):
-        @self.app.post("/limit")
-        @once
         async def limit(request: Request, session: Annotated[Session, Depends(self.get_session)]):
             try:
                 await request.body()
@@ -321,7 +319,10 @@ class Endpoints(Case):
             await self.app(scope, reject, send)
 
         self.client = TestClient(limited)
+        self.app.post("/limit")(once(limit))
+        self.app.post("/locked")(once(lock="order")(limit))
         self.assertEqual(self.post("/limit").json(), 413)
+        self.assertEqual(self.client.post("/locked", json={}).json(), 413)
 
     def test_openapi_lists_the_key_header(self):
         self.add_routes()

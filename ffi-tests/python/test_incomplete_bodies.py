@@ -11,7 +11,7 @@ import io
 import json
 import uuid
 import weakref
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from unittest import mock
 
 import fastapi
@@ -22,7 +22,7 @@ from django.http import HttpResponse
 from django.test import override_settings
 from django.urls import path
 from gevent import pywsgi
-from gunicorn.http.body import Body, LengthReader
+from gunicorn.http.body import Body, ChunkedReader, LengthReader
 from gunicorn.http.unreader import IterUnreader
 from test_credentials import POLICIES, django_database  # noqa: F401 # pytest finds the fixture by its name.
 from werkzeug.test import create_environ, run_wsgi_app
@@ -30,9 +30,11 @@ from werkzeug.test import create_environ, run_wsgi_app
 import onceflight.fastapi
 import onceflight.flask
 from onceflight._once import wsgi_input
+from onceflight._once.bodies import MAX_BUFFERED_LEN, MAX_COMPARED_LEN
 
 NOTE = b"tea" * 1000
 TEXT = "text/plain"
+JSON = "application/json"
 FORM = "application/x-www-form-urlencoded"
 UPLOAD = "multipart/form-data; boundary=b"
 BODIES = {
@@ -376,27 +378,62 @@ def test_a_flask_view_that_raises_the_size_limit_reads_no_partial_body(tmp_path)
     assert shop.notes == [NOTE]
 
 
-def test_fastapi_rejects_a_dropped_upload(tmp_path):
-    shop = Shop(tmp_path, "client key")
-    app = fastapi.FastAPI()
-    app.add_middleware(onceflight.fastapi.IdempotencyMiddleware, db=shop.url)
+@pytest.mark.parametrize("policy", ["key", "lock"])
+def test_flask_rejects_dropped_json_without_a_length(tmp_path, policy):
+    def post(sent):
+        headers = {"Content-Type": JSON, "Transfer-Encoding": "chunked"}
+        environ = create_environ(shop.path, method="POST", headers=headers)
+        environ["wsgi.input"] = Body(ChunkedReader(SimpleNamespace(), IterUnreader([sent])))
+        environ["wsgi.input_terminated"] = True
+        _, status, _ = run_wsgi_app(shop.app, environ, buffered=True)
+        return int(status[:3])
 
-    async def view(order: str, request: fastapi.Request):
-        shop.notes.append(await request.body())
-
-    app.post("/orders/{order}")(shop.protect(onceflight.fastapi.once, view))
-
-    async def post(last_message):
-        headers = {**shop.headers, "Content-Length": str(len(NOTE)), "Host": "shop.example"}
-        scope = {"type": "http", "method": "POST", "path": shop.path, "query_string": b""}
-        scope["headers"] = [(name.lower().encode(), value.encode()) for name, value in headers.items()]
-        incoming = asyncio.Queue()
-        outgoing = asyncio.Queue()
-        incoming.put_nowait({"type": "http.request", "body": NOTE[:7], "more_body": True})
-        incoming.put_nowait(last_message)
-        await app(scope, incoming.get, outgoing.put)
-        return outgoing.get_nowait()["status"]
-
-    assert asyncio.run(post({"type": "http.disconnect"})) == 400
-    assert asyncio.run(post({"type": "http.request", "body": NOTE[7:]})) == 200
+    shop = FlaskShop(tmp_path, policy)
+    chunked = b"%x\r\n%s\r\n0\r\n\r\n" % (len(NOTE), NOTE)
+    assert [post(chunked[:100]), post(chunked)] == [400, 200]
     assert shop.notes == [NOTE]
+
+
+class FastApiShop(Shop):
+    def __init__(self, folder, policy):
+        super().__init__(folder, policy)
+        self.app = fastapi.FastAPI()
+        self.app.add_middleware(onceflight.fastapi.IdempotencyMiddleware, db=self.url)
+        self.incoming = []
+        self.unread_at_start = None
+
+        async def view(order: str, request: fastapi.Request):
+            self.unread_at_start = len(self.incoming)
+            self.notes.append(await request.body())
+
+        self.app.post("/orders/{order}")(self.protect(onceflight.fastapi.once, view))
+
+    def post(self, headers, *, is_dropped=False):
+        async def receive():
+            return self.incoming.pop(0)
+
+        headers = {**self.headers, **headers, "Host": "shop.example"}
+        scope = {"type": "http", "method": "POST", "path": self.path, "query_string": b""}
+        scope["headers"] = [(name.lower().encode(), value.encode()) for name, value in headers.items()]
+        last_message = {"type": "http.disconnect"} if is_dropped else {"type": "http.request", "body": NOTE[7:]}
+        self.incoming = [{"type": "http.request", "body": NOTE[:7], "more_body": True}, last_message]
+        send = mock.AsyncMock()
+        asyncio.run(self.app(scope, receive, send))
+        return send.call_args_list[0].args[0]["status"]
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize(
+    "headers",
+    [{"Content-Length": str(len(NOTE))}, {"Content-Length": str(MAX_COMPARED_LEN + 1)}, {"Content-Type": JSON}],
+)
+def test_fastapi_rejects_a_dropped_upload(tmp_path, policy, headers):
+    shop = FastApiShop(tmp_path, policy)
+    assert [shop.post(headers, is_dropped=True), shop.post(headers)] == [400, 200]
+    assert shop.notes == [NOTE]
+
+
+@pytest.mark.parametrize("headers", [{"Content-Length": str(MAX_BUFFERED_LEN + 1)}, {"Content-Type": "audio/ogg"}])
+def test_fastapi_leaves_a_large_or_live_upload_to_the_endpoint(tmp_path, headers):
+    shop = FastApiShop(tmp_path, "lock")
+    assert (shop.post(headers), shop.unread_at_start, shop.notes) == (200, 2, [NOTE])
