@@ -10,7 +10,7 @@ from typing import Annotated
 
 import httpx
 from databases import needs_postgres
-from fastapi import BackgroundTasks, Depends, FastAPI, Request
+from fastapi import BackgroundTasks, Depends, FastAPI, HTTPException, Request
 from fastapi.responses import RedirectResponse, StreamingResponse
 from fastapi.testclient import TestClient
 from fastapi_app import Base, Case, Order
@@ -20,7 +20,7 @@ from sqlalchemy.orm import Session
 from sqlalchemy.pool import NullPool, StaticPool
 from starlette.responses import PlainTextResponse
 
-from onceflight.fastapi import IdempotencyMiddleware, once
+from onceflight.fastapi import IdempotencyMiddleware, once, provider_key
 
 import support  # noqa: F401 # This puts the package on the path.
 from capi import until
@@ -367,6 +367,59 @@ class Sessions(Case):
             self.assertEqual([self.post("/database").status_code for _ in range(3)], [500, 200, 200])
             self.client.portal.call(engine.dispose)
         self.assertEqual(self.orders(), ["a customer", "a customer", "tea"])
+
+
+class FailuresAfterTheResponse(Case):
+    """A repeatable endpoint commits one row itself, and leaves another to its dependency."""
+
+    def serve(self, *, task_error=None, dependency_error=None, commits_before_charge=False):
+        def get_session():
+            with Session(self.engine) as session:
+                yield session
+                if dependency_error:
+                    raise dependency_error
+                session.commit()
+
+        def send_email():
+            if task_error:
+                raise task_error
+
+        path = f"/{uuid.uuid4().hex}"
+
+        @self.app.post(path)
+        @once(lock="order", repeatable=True)
+        def pay(request: Request, session: Annotated[Session, Depends(get_session)], tasks: BackgroundTasks):
+            if commits_before_charge:
+                session.add(Order(what="customer"))
+                session.commit()
+            self.charged.append(provider_key(request))
+            session.add(Order(what="payment"))
+            if not commits_before_charge:
+                session.commit()
+                session.add(Order(what="audit"))
+            tasks.add_task(send_email)
+            return "paid"
+
+        return path
+
+    def assert_rolled_back(self, path):
+        self.assertEqual([response.status_code for response in self.twice(path)], [500, 500])
+        self.assertEqual((self.orders(), len(set(self.charged))), ([], 1))
+
+    def test_a_failed_task_leaves_a_committed_payment(self):
+        for error in ConnectionRefusedError(), HTTPException(502):
+            self.assertEqual([response.json() for response in self.twice(self.serve(task_error=error))], ["paid"] * 2)
+        self.assertEqual((self.orders(), len(self.charged)), (["payment"] * 2, 2))
+
+    def test_the_error_of_a_task_reaches_the_server(self):
+        self.client = TestClient(self.app)
+        self.assertRaises(ConnectionRefusedError, self.post, self.serve(task_error=ConnectionRefusedError()))
+
+    def test_a_failed_task_confirms_no_payment_that_was_left_to_the_dependency(self):
+        self.assert_rolled_back(self.serve(task_error=ConnectionRefusedError(), commits_before_charge=True))
+
+    def test_a_failed_dependency_rolls_the_endpoint_back(self):
+        self.assert_rolled_back(self.serve(dependency_error=ConnectionRefusedError()))
 
 
 @needs_postgres

@@ -30,6 +30,7 @@ needs_newer=(
     # They commit in a dependency after the response. The oldest FastAPI ends its dependencies before the response.
     fastapi_session_cases.py::Sessions::test_a_response_isnt_stored_if_a_dependency_cant_commit
     fastapi_session_cases.py::Sessions::test_only_database_works_with_each_session_style
+    fastapi_session_cases.py::FailuresAfterTheResponse
     fastapi_session_cases.py::Streams::test_a_streams_writes_commit_before_its_response
     # Its teardown ends the view's own transaction before the stream begins. The oldest Flask runs teardown afterwards.
     flask_transaction_cases.py::TransactionsWithExplicitBegin::test_a_stream_holds_no_write_lock
