@@ -21,5 +21,6 @@ mod schedule;
 mod signals_and_tty;
 mod skip;
 mod store_file;
+mod survivors;
 mod ttl;
 mod waiting;

@@ -28,6 +28,7 @@ mod signals;
 mod skip;
 pub mod slot;
 mod spool;
+mod survivors;
 #[allow(unsafe_code)]
 mod system;
 mod wait;

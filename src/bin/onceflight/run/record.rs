@@ -26,7 +26,8 @@ pub struct Run {
     pub id: String,
     pub epoch: u64,
     pub host: String,
-    process: u64,
+    /// The process ID of the leader.
+    pub(super) process: u64,
     /// See [`Options::invoked_at`].
     pub invoked_at: i64,
     /// When the job started, in seconds since 1970.
