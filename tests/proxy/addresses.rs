@@ -51,6 +51,19 @@ fn burst(site: &Backend, proxy: &Proxy, path: &str, visitors: [Visitor; 2]) -> u
     site.seen() - before
 }
 
+/// Sends overlapping requests that both reach the backend. Unlike [`burst`], this leaves the
+/// proxy's log unread.
+fn overlap(site: &Backend, proxy: &Proxy, path: &str, visitors: [Visitor; 2]) {
+    let before = site.seen();
+    site.hold();
+    let clients = visitors.map(|visitor| visit(proxy, path, visitor));
+    site.wait_for(before + clients.len());
+    site.release();
+    for mut client in clients {
+        client.response();
+    }
+}
+
 fn backend_requests(flags: &[&str], path: &str, visitors: [Visitor; 2]) -> usize {
     let site = site();
     burst(&site, &Proxy::for_backend(&site, flags), path, visitors)
@@ -79,7 +92,10 @@ fn undeclared_page_is_shared_within_one_address() {
 #[test]
 fn public_page_is_shared_between_addresses() {
     for visitors in [DIRECT, BALANCED] {
-        assert_eq!(backend_requests(&[], "/public", visitors), 1);
+        let site = site();
+        let proxy = Proxy::for_backend(&site, &[]);
+        assert_eq!(burst(&site, &proxy, "/public", visitors), 2, "the page is not known yet");
+        assert_eq!(burst(&site, &proxy, "/public", visitors), 1);
         assert_eq!(backend_requests(&["--public", "/blog/*"], "/blog/tea", visitors), 1);
         assert_eq!(backend_requests(&["--public", "/blog/*"], "/report", visitors), 2);
     }
@@ -111,31 +127,45 @@ fn coalesced_writes_ignore_the_address() {
     site.release();
 }
 
+/// A long poll that waited would reach the backend only after its event.
 #[test]
-fn flag_is_recommended_once_after_useless_waits() {
-    let site = site();
-    let proxy = Proxy::for_backend(&site, &[]);
-    site.hold();
-    let visitors = ["/a", "/b"].map(|path| DIRECT.map(|visitor| visit(&proxy, path, visitor)));
-    assert_eq!(proxy.steps(4).waits, 2);
-    site.release();
-    for mut client in visitors.into_iter().flatten() {
-        client.response();
+fn request_does_not_wait_for_another_address_unless_the_page_is_known_to_be_public() {
+    for visitors in [DIRECT, BALANCED] {
+        let site = site();
+        let proxy = Proxy::for_backend(&site, &[]);
+        site.hold();
+        let _clients = visitors.map(|visitor| visit(&proxy, "/next-order", visitor));
+        assert_eq!(proxy.steps(2), Steps { leads: 2, waits: 0, replays: 0, alone: 0 });
+        site.release();
     }
-    assert_eq!(advice_count(proxy), 1);
 }
 
 #[test]
-fn known_page_causes_no_wait_and_the_flag_is_still_recommended() {
+fn page_that_stops_being_public_causes_no_more_waits() {
+    let site = Backend::start(|nth, _| {
+        let mut response = text(StatusCode::OK, "page");
+        if nth == 1 {
+            response.headers_mut().insert("cache-control", HeaderValue::from_static("public"));
+        }
+        response
+    });
+    let proxy = Proxy::for_backend(&site, &[]);
+    for _ in 0..2 {
+        visit(&proxy, "/news", DIRECT[0]).response();
+    }
+    proxy.steps(2);
+    site.hold();
+    let _clients = DIRECT.map(|visitor| visit(&proxy, "/news", visitor));
+    assert_eq!(proxy.steps(2).waits, 0);
+    site.release();
+}
+
+#[test]
+fn flag_is_recommended_once() {
     let site = site();
     let proxy = Proxy::for_backend(&site, &[]);
-    visit(&proxy, "/report", DIRECT[0]).response();
-    site.hold();
-    let clients = DIRECT.map(|visitor| visit(&proxy, "/report", visitor));
-    site.wait_for(3);
-    site.release();
-    for mut client in clients {
-        client.response();
+    for _ in 0..3 {
+        overlap(&site, &proxy, "/report", DIRECT);
     }
     assert_eq!(advice_count(proxy), 1);
 }
@@ -144,7 +174,9 @@ fn known_page_causes_no_wait_and_the_flag_is_still_recommended() {
 fn flag_is_not_recommended_if_it_would_save_nothing() {
     let site = site();
     let proxy = Proxy::for_backend(&site, &[]);
-    assert_eq!(burst(&site, &proxy, "/forbidden", BALANCED), 2);
+    for path in ["/forbidden", "/forbidden", "/public"] {
+        overlap(&site, &proxy, path, BALANCED);
+    }
     for visitor in [DIRECT, BALANCED].concat() {
         visit(&proxy, "/report", visitor).response();
     }

@@ -80,7 +80,7 @@ fn counted_client_address_prevents_coalescing() {
         ),
     ] {
         let backend = Backend::held();
-        let proxy = Proxy::for_backend(&backend, flags);
+        let proxy = Proxy::for_backend(&backend, &[flags, &["--coalesce", "get"]].concat());
         let mut clients = [1, 2, 2].map(|last| Client::connect_from(last, &proxy));
         for client in &mut clients {
             client.send("GET / HTTP/1.1\r\nhost: x\r\n\r\n");

@@ -1,14 +1,15 @@
 //! Tells the proxy's operator, once, that only the clients' addresses have kept two requests from
 //! being coalesced.
 //!
-//! The first such request for a page has a miss. Later ones don't wait, because the layer has learned
-//! that the page depends on the address, so they are detected by comparing the fetches in flight.
+//! Such requests don't wait for each other, so they are detected by comparing the fetches in flight.
+//! A page counts only after a response has shown that it is shareable, but not public.
 
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use super::fetch::Fetch;
+use super::hints::Hints;
 use super::identity::{Aspects, Resource};
 use crate::platform::sync::Mutex;
 
@@ -27,18 +28,10 @@ impl AddressAdvice {
         Self { has_logged: AtomicBool::new(false), latest }
     }
 
-    /// Reports a request that differs in `conflicts` from the sender of the fetch that it waited for.
-    pub fn on_miss(&self, fetch: &Fetch, conflicts: Aspects) {
-        let depends = fetch.sharing.get().and_then(|sharing| sharing.depends.ok());
-        if conflicts == Aspects::ADDRESS && self.applies_to(fetch, depends.unwrap_or_default()) {
-            self.log_once();
-        }
-    }
-
     /// Reports a fetch that other requests can join.
-    pub fn on_send(&self, fetch: &Arc<Fetch>) {
+    pub fn on_send(&self, fetch: &Arc<Fetch>, hints: &Hints) {
         let sent = &fetch.sent;
-        if !self.applies_to(fetch, sent.key.aspects) {
+        if !self.applies_to(fetch, hints) {
             return;
         }
         let Resource(hash) = sent.compared.resource();
@@ -55,13 +48,13 @@ impl AddressAdvice {
         }
     }
 
-    /// Returns whether `--coalesce` would share a response that depends on these aspects between
-    /// addresses. It would not share a rejection, which also depends on the gateway headers.
-    fn applies_to(&self, fetch: &Fetch, depends: Aspects) -> bool {
-        fetch.sent.identity.separates_addresses()
-            && depends.intersects(Aspects::ADDRESS)
-            && !depends.intersects(Aspects::ROUTE)
+    /// Returns whether `--coalesce` would have shared the page's latest response between addresses.
+    /// It would not share a rejection, which also depends on the gateway headers.
+    fn applies_to(&self, fetch: &Fetch, hints: &Hints) -> bool {
+        let sent = &fetch.sent;
+        sent.identity.separates_addresses()
             && !self.has_logged.load(Relaxed)
+            && hints.learned(sent.compared.resource()) & Aspects::GATEWAY == Aspects::ADDRESS
     }
 
     fn log_once(&self) {

@@ -94,7 +94,7 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
                 let reader = waiter.send(inner, *head, body());
                 // The table's value is the fetch itself, so other requests can join immediately.
                 let _ = lead.complete_for(Arc::clone(reader.fetch()), Duration::MAX);
-                registry.address_advice.on_send(reader.fetch());
+                registry.address_advice.on_send(reader.fetch(), &registry.hints);
                 return waiter.wait_as_sender(reader).await;
             }
             Ok(Begin::Shared(fetch) | Begin::Replayed(fetch)) => fetch,
@@ -123,10 +123,7 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
         let cached = cached.filter(|_| Arc::ptr_eq(reader.fetch(), &fetch));
         let conflicts = waiter.conflicts(reader.fetch(), &outcome);
         let miss = match outcome {
-            _ if !conflicts.is_empty() => {
-                registry.address_advice.on_miss(reader.fetch(), conflicts);
-                Miss::Differs(conflicts)
-            }
+            _ if !conflicts.is_empty() => Miss::Differs(conflicts),
             HeadOutcome::Shared(response) => {
                 let page = waiter.search_for_key(&response, &reader).await;
                 if page == Page::WithoutKey {
