@@ -13,6 +13,10 @@ use crate::harness::{Backend, DeadBackend, Proxy, command, get, run};
 use crate::idempotency::{pay, problem};
 use crate::server::text;
 
+/// The flags of three proxies for different sites of one backend.
+const SITES: [&[&str]; 3] =
+    [&[], &["--backend-host", "tea.example"], &["--backend-host", "coffee.example"]];
+
 /// Returns the program with this `XDG_STATE_HOME`, and without a configured store.
 fn program(state: &Path) -> Command {
     let mut program = command(&[]);
@@ -80,6 +84,44 @@ fn each_backend_has_its_own_keys() {
     assert_eq!(receipts, ["tea 1", "coffee 1"]);
 }
 
+#[test]
+fn each_backend_host_has_its_own_keys() {
+    let state = temp_dir();
+    let shop = shop("tea");
+    let receipts = || SITES.map(|flags| order(&start(state.path(), &shop.url, flags)));
+    assert_eq!(receipts(), ["tea 1", "tea 2", "tea 3"]);
+    assert_eq!(receipts(), ["tea 1", "tea 2", "tea 3"]);
+}
+
+#[test]
+fn every_backend_host_finds_only_the_old_keys_of_the_common_file() {
+    let shop = shop("tea");
+    let common = logged_store(&start(temp_dir().path(), &shop.url, &[]));
+    let file_name = Path::new(&common).file_name().unwrap();
+    let mut reversed = SITES;
+    reversed.reverse();
+    for sites in [SITES, reversed] {
+        let state = temp_dir();
+        let directory = state.path().join("onceflight");
+        fs::create_dir(&directory).unwrap();
+        // With `--store`, the proxy writes the file as 0.2.0 did. The crash leaves a WAL.
+        let store = format!("sqlite:{}", directory.join(file_name).display());
+        let old_proxy = start(state.path(), &shop.url, &["--store", &store]);
+        let old_receipt = order(&old_proxy);
+        old_proxy.kill();
+        for flags in sites {
+            let proxy = start(state.path(), &shop.url, flags);
+            assert_eq!(order(&proxy), old_receipt, "{flags:?}");
+            assert_eq!(pay(&proxy.url("/orders"), "2", "cup").role(), "led", "{flags:?}");
+            let file = logged_store(&proxy).replace("sqlite:", "");
+            assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600);
+            proxy.kill();
+            let restarted = start(state.path(), &shop.url, flags);
+            assert_eq!(pay(&restarted.url("/orders"), "2", "cup").role(), "replayed");
+        }
+    }
+}
+
 /// A file with another name would hide the keys that users have stored.
 #[test]
 fn file_has_a_fixed_name_and_is_private() {
@@ -90,6 +132,9 @@ fn file_has_a_fixed_name_and_is_private() {
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(&file), 0o600);
     assert_eq!(mode(file.parent().unwrap()), 0o700);
+    let proxy = start(state.path(), "unix:/run/shop.sock", &["--backend-host", "Tea.example"]);
+    let store = logged_store(&proxy);
+    assert!(store.ends_with("/proxy-4e8bf3f8b6be41c90416e901b66a8ce9.db"), "{store}");
 }
 
 #[test]

@@ -46,6 +46,7 @@
 mod admin;
 mod backend;
 mod cookies;
+mod default_file;
 mod demo;
 mod error_page;
 mod handler;
