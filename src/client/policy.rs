@@ -10,8 +10,36 @@ use ureq::http::{HeaderMap, HeaderName, Method};
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// The headers that carry credentials. `src/http/credentials.rs` has the same list for servers.
-pub(super) const CREDENTIAL_HEADERS: [&str; 6] =
-    ["authorization", "api-key", "x-api-key", "x-token", "x-auth-token", "x-access-token"];
+pub(super) const CREDENTIAL_HEADERS: [&str; 28] = [
+    "authorization",
+    "api-key",
+    "x-api-key",
+    "x-token",
+    "x-auth-token",
+    "x-access-token",
+    "apikey",
+    "cf-access-authenticated-user-email",
+    "ocp-apim-subscription-key",
+    "private-token",
+    "remote-email",
+    "remote-user",
+    "tailscale-user-login",
+    "x-amzn-oidc-identity",
+    "x-auth-request-email",
+    "x-auth-request-user",
+    "x-authentik-uid",
+    "x-consumer-id",
+    "x-forwarded-email",
+    "x-forwarded-user",
+    "x-goog-api-key",
+    "x-goog-authenticated-user-id",
+    "x-ms-client-principal-id",
+    "x-remote-user",
+    "x-user",
+    "x-user-email",
+    "x-user-id",
+    "x-webauth-user",
+];
 
 /// Request-ID and tracing headers, which do not affect a request's meaning.
 const TRACE_HEADERS: [&str; 16] = [

@@ -60,14 +60,37 @@ fn unmarked_record_is_replayed() {
 /// Retries find their responses by these bytes. The mark has the form of a header.
 #[test]
 fn mark_keeps_its_stored_form() {
-    const MARKED: &[u8] = b"\x01\x01\0\x13\0Idempotent-Replayed\x35\0\0\0\
-        credentials executed 7e1c40e97ac96ae0bd2663158164133cx";
+    const MARKED: &[u8] = b"\x01\x01\0\x13\0Idempotent-Replayed\x3e\0\0\0\
+        credentials executed 7e1c40e97ac96ae0bd2663158164133c gateway:x";
     let server = server(Idempotency::builder());
     let mut request = order_with("order-7", "cookie", "sid=ada");
     request.headers_mut().insert("x-api-key", "7".parse().unwrap());
     assert_eq!(send(&server, request.clone()), "executed");
     let data = stored(&server, &request).data().escape_ascii().to_string();
     assert_eq!(data, MARKED.escape_ascii().to_string());
+}
+
+#[test]
+fn mark_without_a_gateway_word_still_admits_its_caller() {
+    const MARKED_BY_0_2_0: &[u8] = b"\x01\x01\0\x13\0Idempotent-Replayed\x35\0\0\0\
+        credentials executed 7e1c40e97ac96ae0bd2663158164133cx";
+    let server = server(Idempotency::builder());
+    let with_api_key = |api_key: &str| {
+        let mut request = order_with("order-7", "cookie", "sid=ada");
+        request.headers_mut().insert("x-forwarded-user", "ada".parse().unwrap());
+        request.headers_mut().insert("x-api-key", api_key.parse().unwrap());
+        request
+    };
+    store(&server, &with_api_key("7"), MARKED_BY_0_2_0);
+    assert_eq!(send(&server, with_api_key("7")), "replayed");
+    assert_eq!(send(&server, with_api_key("8")), "carried-out");
+}
+
+#[test]
+fn gateway_user_does_not_get_a_strangers_response() {
+    let server = server(Idempotency::builder());
+    assert_eq!(send(&server, order("order-7", "")), "executed");
+    assert_eq!(send(&server, order_with("order-7", "x-forwarded-user", "bob")), "carried-out");
 }
 
 #[test]
