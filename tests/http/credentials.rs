@@ -141,6 +141,17 @@ fn unique_key_is_withheld_where_the_mark_cannot_be_checked() {
 }
 
 #[test]
+fn gateway_header_does_not_replace_the_principal() {
+    let server = server(Idempotency::builder());
+    let outcomes = ["Bearer gateway", "", "Bearer other"].map(|token| {
+        let mut request = order(KEY, token);
+        request.headers_mut().insert("x-user-id", "ada".parse().unwrap());
+        send(&server, request)
+    });
+    assert_eq!(outcomes, ["executed", "carried-out", "carried-out"]);
+}
+
+#[test]
 fn follower_with_other_credentials_learns_only_the_outcome() {
     for (status, expected) in [(201, "carried-out"), (402, "in-progress"), (500, "outcome-unknown")]
     {
