@@ -97,7 +97,7 @@ def receiving(*pieces):
 class Case(Sqlite, unittest.TestCase):
     def setUp(self):
         super().setUp()
-        self.sent_key = uuid.uuid4().hex
+        self.sent_key = f"order-{uuid.uuid4().hex}"
 
     def idempotency(self, app, *, make=Idempotency, **options):
         made = make(app, self.url, **{"wait": PATIENCE, **options})
@@ -214,7 +214,7 @@ class Requests(Case):
             old_records.complete(old_records.begin(served.table))
             again = await self.ask(served, path="/orders", key="k", body=b"tea", query_string=b"a=1", **as_ada(b"Bearer ada"))
             self.assertEqual((again.body, again.replayed), (old_records.BODY, True))
-        self.sent_key = uuid.uuid4().hex
+        self.sent_key = f"order-{uuid.uuid4().hex}"
         first = await self.ask(served, **as_ada(b"Bearer 1"))
         again = await self.ask(served, **as_ada(b"Bearer 2"))
         self.assertEqual((again.body, again.replayed), (first.body, True))
@@ -307,7 +307,7 @@ class Passing(Case):
         over_asgi, over_wsgi = self.idempotency(App()), self.idempotency(test_wsgi.App(), make=wsgi.Idempotency)
         for raw, decoded in [(b"/pay", "/pay"), (b"/%C3%A4%2Fb", "/\u00c3\u00a4/b"), (b"/%ff%25", "/\xff%")]:
             for asgi_first in (True, False):
-                self.sent_key = uuid.uuid4().hex
+                self.sent_key = f"order-{uuid.uuid4().hex}"
                 headers = [(b"authorization", b"\xe4da")]
                 asked = {"raw_path": raw, "query_string": b"q=%C3%A4", "headers": headers}
                 environ = {"path": decoded, "QUERY_STRING": "q=%C3%A4", "HTTP_AUTHORIZATION": "\xe4da"}

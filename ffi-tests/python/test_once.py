@@ -11,7 +11,7 @@ import uuid
 from unittest import mock
 
 from onceflight import NothingHappened, sql
-from onceflight._http.rules import Answer
+from onceflight._http.rules import Answer, Keyed
 from onceflight._once import corrections, leases, recovery, responses
 from onceflight._once.bodies import from_bytes
 from onceflight._once.callers import caller_of
@@ -27,6 +27,7 @@ from support import onceflight
 
 ORDER = Route("pay", "order 7")
 PAID = Answer(200, [], b"paid")
+ULID = "01KEJ3V9QZ7M2X4TGH8RWD5NPA"
 
 
 class Lifecycle(Sqlite, unittest.TestCase):
@@ -128,6 +129,12 @@ class Lifecycle(Sqlite, unittest.TestCase):
         self.assertEqual(self.problem(key, user=None, body=b"a=2"), "carried-out", "after a logout")
         self.begin(key, user=6).settle(Answer(200, [], b"paid by 6"))
         self.assertEqual([self.begin(key, user=user).early_response.body for user in (5, 6)], [b"paid", b"paid by 6"])
+
+    def test_a_hex_uuid_or_a_ulid_is_one_order_after_a_renewal(self):
+        for key in uuid.uuid4().hex, ULID:
+            self.begin(key, user=None, authorization="old").settle(PAID)
+            self.assertEqual(self.problem(key, user=None, authorization="new"), "carried-out")
+            self.assertEqual(self.begin(key, user=None, authorization="old").early_response.body, b"paid")
 
     def test_a_session_cookie_finds_its_record_after_unique_keys_is_set(self):
         self.begin("k1", session_id="first").settle(PAID)
@@ -259,6 +266,19 @@ class Lifecycle(Sqlite, unittest.TestCase):
         key = str(uuid.uuid4())
         self.assertEqual(*(self.crash(key, user=None, authorization=token, repeatable=True) for token in "ab"))
         self.assertNotEqual(*(self.crash(key, user=user, repeatable=True) for user in (5, 6)))
+
+    def test_the_provider_key_of_a_hex_uuid_or_a_ulid_survives_a_renewed_token(self):
+        for key in uuid.uuid4().hex, ULID:
+            self.assertEqual(*(self.crash(key, user=None, authorization=token, repeatable=True) for token in "ab"))
+            self.assertNotEqual(*(self.crash(key, user=user, repeatable=True) for user in (5, 6)))
+
+    def test_the_provider_key_of_a_ulid_is_that_of_an_ordinary_key(self):
+        """A failed attempt of 0.2.0, to which a ULID was an ordinary key, has sent that provider key."""
+        with mock.patch.object(Keyed, "is_unique", False):
+            sent = self.crash(ULID, user=None, authorization="a", repeatable=True)
+        self.assertEqual(self.crash(ULID, user=None, authorization="a", repeatable=True), sent)
+        self.options = Options(wait=0, unique_keys=True)
+        self.assertEqual(self.crash(ULID, user=None, authorization="b", repeatable=True), sent)
 
     def test_provider_keys_differ_between_orders_and_between_databases(self):
         sent = {self.crash(None, lock=f"order {number}", repeatable=True) for number in (7, 8)}

@@ -76,7 +76,7 @@ def closing_generator(app):
 class Case(Sqlite, unittest.TestCase):
     def setUp(self):
         super().setUp()
-        self.sent_key = uuid.uuid4().hex
+        self.sent_key = f"order-{uuid.uuid4().hex}"
 
     def idempotency(self, app, *, make=Idempotency, **options):
         made = make(app, self.url, **options)
@@ -324,7 +324,7 @@ class Checkpoints(Case):
     def test_the_next_execution_finds_it(self):
         for lost in ["500 Broke", "503 Busy", None]:
             with self.subTest(lost=lost):
-                self.sent_key = uuid.uuid4().hex
+                self.sent_key = f"order-{uuid.uuid4().hex}"
                 served, found = self.leaving(lost, "201 Created")
                 if lost is None:
                     with self.assertRaises(ValueError):
@@ -344,7 +344,7 @@ class Checkpoints(Case):
 
     def test_what_comes_after_the_answer_is_refused(self):
         for status in ["201 Created", "500 Broke", "503 Busy"]:
-            self.sent_key = uuid.uuid4().hex
+            self.sent_key = f"order-{uuid.uuid4().hex}"
             served, found = self.leaving(status)
             self.ask(served)
             with self.assertRaises(onceflight.Stale):
@@ -736,7 +736,7 @@ class Outcomes(Case):
             raise ValueError("the mail server is down")
 
         for options in {}, {"replay_all": True}, {"keep": lambda status: Keep.NOTHING_HAPPENED}:
-            self.sent_key = uuid.uuid4().hex
+            self.sent_key = f"order-{uuid.uuid4().hex}"
             served = self.idempotency(app, **options)
             self.assertRaises(ValueError, self.ask, served)
             self.assertEqual(self.ask(served).problem, "outcome-unknown")

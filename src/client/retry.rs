@@ -31,12 +31,16 @@ pub struct IdempotencyKey {
 }
 
 impl IdempotencyKey {
-    /// Generates a random key of 32 hexadecimal digits.
+    /// Generates a random key: a UUID of version 4, as 32 hexadecimal digits. A onceflight server
+    /// executes such a key once, even if a retry has a renewed token.
     ///
     /// # Errors
     /// The operating system's random number generator failed.
     pub fn random() -> Result<Self, ureq::Error> {
-        Ok(Self { key: format!("{:032x}", u128::from_be_bytes(random()?)) })
+        const VERSION_AND_VARIANT_MASK: u128 = 0xf000_c000 << 48;
+        const VERSION_AND_VARIANT: u128 = 0x4000_8000 << 48;
+        let uuid = u128::from_be_bytes(random()?) & !VERSION_AND_VARIANT_MASK | VERSION_AND_VARIANT;
+        Ok(Self { key: format!("{uuid:032x}") })
     }
 
     /// Creates a key from 1 to 255 printable ASCII characters.
@@ -141,4 +145,17 @@ pub fn is_unsent(error: &ureq::Error) -> bool {
             | ureq::Error::BadUri(_)
             | ureq::Error::Timeout(Timeout::Resolve | Timeout::Connect)
     )
+}
+
+#[cfg(all(test, feature = "http"))]
+mod tests {
+    use super::IdempotencyKey;
+
+    #[test]
+    fn servers_treat_a_random_key_as_unique() {
+        for _ in 0..32 {
+            let key = IdempotencyKey::random().unwrap();
+            assert!(crate::http::name::unique::is_random_key(key.as_str().as_bytes()));
+        }
+    }
 }

@@ -111,7 +111,7 @@ class Case(unittest.TestCase):
         self.addCleanup(self.threads.shutdown)
 
     def choose_key_and_path(self):
-        self.key = uuid.uuid4().hex
+        self.key = uuid.uuid4().hex[1:]  # A whole UUID would be a unique key.
         self.path = f"/{self._testMethodName}/{self.key[:8]}"
 
     origin = property(lambda self: self.world.origin)

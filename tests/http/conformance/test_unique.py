@@ -30,6 +30,13 @@ class Unique(Case):
         self.problem(self.order(self.ada, body=b"another"), 422, "key-reused")
         self.executed(1)
 
+    def test_hex_uuid_and_ulid_are_executed_once_after_a_renewal(self) -> None:
+        for key in uuid.uuid4().hex, "01KEJ3V9QZ7M2X4TGH8RWD5NPA":
+            first = self.post(key=key, headers=[self.ada])
+            self.problem(self.post(key=key, headers=[self.renewed]), 409, "carried-out")
+            self.replays(self.post(key=key, headers=[self.ada]), first)
+        self.executed(2)
+
     def test_uuid_is_case_insensitive(self) -> None:
         self.order(self.ada)
         self.assertIn(self.post(key=self.key.upper(), headers=[self.ada]).status, (201, 409))
