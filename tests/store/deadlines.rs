@@ -25,6 +25,7 @@ suite!(proxied:
     alone:
     frozen_server_fails_open_or_first_call,
     dropped_connection_is_replaced_before_the_deadline,
+    acknowledged_request_does_not_keep_a_dropped_connection,
 );
 
 /// Far more than a call can overrun on a slow machine, but less than a hanging call would take.
@@ -99,6 +100,15 @@ fn dropped_connection_is_replaced_before_the_deadline(world: &World) {
     let done = line.store.0.complete(&key, led.held, &response, LONG, soon());
     assert!(matches!(done, Ok(Settled::Done)), "not within {:?}", begun.elapsed());
     assert!(begun.elapsed() < MARGIN, "{:?}", begun.elapsed());
+}
+
+/// The proxy acknowledges the request, which has the size of a typical batch.
+fn acknowledged_request_does_not_keep_a_dropped_connection(world: &World) {
+    let key = world.key("k");
+    let line = ProxiedStore::to(world);
+    let led = line.store.lead(&key, &claim());
+    line.all(Proxy::drop_connections);
+    assert_eq!(line.store.complete(&key, led.held, &[7; 16 << 10], LONG), Settled::Done);
 }
 
 /// The error may come from opening the store or from its first call.

@@ -9,7 +9,9 @@ use onceflight::idempotency::Begin;
 use onceflight::store::{Claim, PostgresStore, Response, Settled, Store};
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 use postgres::Client as Sql;
+use test_support::polling::within;
 use test_support::proxy::Proxy;
+use test_support::servers::Servers;
 
 use crate::flaky::{Fault, Flaky, Operation};
 use crate::harness::*;
@@ -247,4 +249,24 @@ fn lost_leader_is_replaced_after_the_lock() {
         drop(lock);
         assert!(led(&second, waiting.join().unwrap().unwrap()).grant.taken_over);
     });
+}
+
+/// The claim is repeated on a new connection, and finds its key locked by its own first commit.
+#[test]
+fn claim_fails_while_the_synchronous_standby_is_away() {
+    let server = Servers::start("postgres", &[]);
+    let table = IdempotencyTable::builder().store_timeout(3 * STORE_TIMEOUT);
+    let table = eventually_slow("a table", || table.clone().open(&server.url).ok());
+    let mut sql = Sql::connect(&server.url, postgres::NoTls).unwrap();
+    sql.batch_execute("ALTER SYSTEM SET synchronous_standby_names = 'absent'").unwrap();
+    sql.batch_execute("SELECT pg_reload_conf()").unwrap();
+    // Calls succeed until the server has applied the setting.
+    let error = within(MAX_WAIT, move || {
+        loop {
+            if let Err(error) = table.run(unique(), || Response::new(200, b"")) {
+                break error;
+            }
+        }
+    });
+    assert_eq!(error.kind(), ErrorKind::Store, "{error}");
 }

@@ -92,8 +92,7 @@ fn binary_row(columns: Arc<[Column]>, packet: &[u8]) -> io::Result<Row> {
 }
 
 /// How long a reused connection waits for data before it times out. The timeout exceeds the
-/// server's lock timeout, and `execute` extends it by one second for each megabyte that the server
-/// has to write.
+/// server's lock timeout.
 const REUSED_READ_TIMEOUT: Duration = Duration::from_millis(2500);
 
 const OK: u8 = 0;
@@ -213,8 +212,6 @@ impl MysqlWire {
 
     pub fn execute(&mut self, statement: u32, params: &[SqlParam<'_>]) -> WireResult<MysqlReply> {
         let packet = encode_execute(statement, params);
-        self.stream()
-            .set_reused_timeout(REUSED_READ_TIMEOUT + Duration::from_micros(packet.len() as u64));
         self.command(&packet)?;
         self.reply(binary_row)
     }

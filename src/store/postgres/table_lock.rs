@@ -8,6 +8,10 @@
 //!
 //! A locked table blocks heartbeats too, so the lease of a healthy leader can expire. A process
 //! that has found the table locked gives such leaders a grace period before it takes over.
+//!
+//! A commit that waits for an absent synchronous standby keeps its keys locked, even after its client
+//! has given up. A claim that was repeated on a new connection would thus wait for itself without
+//! limit. While commits are stalled, a claim on a locked key fails with `Store` at its deadline.
 
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
@@ -22,6 +26,7 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, Timestamp};
 use crate::platform::sync::AtomicU64;
 use crate::store::sql::claim::column;
+use crate::store::sql::retry::is_locked_row;
 use crate::store::sql::rows::Cells;
 use crate::store::sql::steps::SqlReply;
 use crate::store::{PostgresStatement, RecordId, RecordState};
@@ -30,6 +35,11 @@ use crate::store::{PostgresStatement, RecordId, RecordState};
 /// The two statements form one implicit transaction, so the probe also works behind a pooler.
 const PROBE: &str = "SET LOCAL lock_timeout TO '1ms';
     EXPLAIN DELETE FROM {schema}.onceflight_records WHERE id IS NULL";
+
+/// Returns a row if a commit waits for a synchronous standby, and has taken unusually long. Every role
+/// can see that for its own sessions.
+const STALLED_COMMIT: &str = "SELECT 1 FROM pg_stat_get_activity(NULL)
+    WHERE wait_event = 'SyncRep' AND query_start < clock_timestamp() - interval '500 ms' LIMIT 1";
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -86,6 +96,12 @@ impl PostgresStore {
         loop {
             let error = match send() {
                 Err(error) if error.is_table_locked() => error,
+                Err(error)
+                    if is_locked_row(&error) && self.probe_commits(deadline) == Some(true) =>
+                {
+                    self.wait_for_commits(deadline)?;
+                    continue;
+                }
                 Ok(reply) if self.awaits_heartbeat(statement, &reply) => {
                     locked_error(&self.server.name)
                 }
@@ -147,6 +163,33 @@ impl PostgresStore {
                 return Instant::now() < deadline;
             }
         }
+    }
+
+    /// Sleeps until no commit is stalled, and fails at the deadline.
+    fn wait_for_commits(&self, deadline: Instant) -> Result<(), Error> {
+        loop {
+            thread::sleep(PROBE_INTERVAL.min(deadline.saturating_duration_since(Instant::now())));
+            if Instant::now() >= deadline {
+                return Err(Error::store(format!(
+                    "{}: commits wait for a synchronous standby; check the standby, or remove it from synchronous_standby_names",
+                    self.server.name
+                )));
+            }
+            if self.probe_commits(deadline) == Some(false) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns whether a commit is stalled, or `None` if the server has not told.
+    fn probe_commits(&self, deadline: Instant) -> Option<bool> {
+        // A probe that is cut short by the deadline would cost its connection.
+        if Instant::now() + PROBE_INTERVAL >= deadline {
+            return None;
+        }
+        let rows =
+            self.pool.with(deadline, |connection| connection.query(STALLED_COMMIT, deadline));
+        Some(!rows.ok()?.is_empty())
     }
 
     fn probe_table(&self, deadline: Instant) -> Result<(), Error> {
