@@ -62,6 +62,23 @@ fn unconfirmed_claims_are_withdrawn_without_delay() {
     });
 }
 
+/// If each member of an unconfirmed batch waited for the replica again, the last would take minutes.
+#[test]
+fn members_of_an_unconfirmed_batch_fail_together() {
+    const ORDERS: usize = 100;
+    let primary = Server::start(&["--appendonly", "yes", "--appendfsync", "no"]);
+    let table = IdempotencyTable::builder().at_most_once().store_timeout(Duration::from_secs(1));
+    let url = format!("{}?replicas=1&max_connections=1", primary.url());
+    let table = eventually_slow("a table", || table.clone().open(&url).ok());
+    let start = Instant::now();
+    concurrently(ORDERS, |order| failed(table.begin(order.to_string())));
+    assert!(start.elapsed() < Duration::from_secs(20), "{:?}", start.elapsed());
+    let store = primary.store();
+    let is_free =
+        |order: usize| store.read(&RecordKey::new("", order.to_string()).expect("short")).is_none();
+    eventually_slow("free keys", || (0..ORDERS).all(is_free).then_some(()));
+}
+
 /// A withdrawal that waits for the replica must not block the others at shutdown.
 #[test]
 fn hanging_retry_does_not_block_withdrawals_at_shutdown() {

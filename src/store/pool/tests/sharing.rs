@@ -217,6 +217,16 @@ fn error_of_a_batch_reaches_no_member_that_has_time() {
 }
 
 #[test]
+fn unreplicated_batch_fails_all_members_and_counts_as_sent() {
+    let server = Server::new();
+    let outcomes = server.serve(&[CALL; 3], &|_, _| Err(Error::unreplicated("no replica")));
+    assert_eq!(server.requests(), [[1, 2, 0]]);
+    for (answer, trace) in outcomes.into_iter().map(Option::unwrap) {
+        assert!(answer.is_err_and(|error| error.is_unreplicated()) && trace.queued_for.is_some());
+    }
+}
+
+#[test]
 fn batch_ends_at_the_earliest_deadline_and_only_that_member_fails() {
     let early = Call { timeout: GRACE_PERIOD * 5 / 4, ..CALL };
     let time_out: &SendBatch<'_> = &|_, deadline| {
