@@ -7,6 +7,7 @@ pub(super) mod claim;
 pub(super) mod connection_hold;
 pub(super) mod listener;
 pub(super) mod record;
+pub(crate) mod request;
 pub(super) mod settle;
 pub(super) mod store;
 pub(super) mod transaction;

@@ -98,7 +98,7 @@ pub(super) fn claim(
     })
 }
 
-fn send_claims(
+pub(super) fn send_claims(
     store: &MysqlStore,
     claims: &[(&RecordKey, Claim<'_>)],
     max_len: usize,
@@ -251,7 +251,7 @@ pub(super) fn complete(
         .share_completions(all, deadline, |all, deadline| send_completions(store, all, deadline))
 }
 
-fn send_completions(
+pub(super) fn send_completions(
     store: &MysqlStore,
     all: &[Completion<'_>],
     deadline: Instant,

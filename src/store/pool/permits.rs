@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::{Pool, Poolable};
 use crate::platform::clock::{self, NEVER, Timestamp};
+use crate::store::api::call_context::PermitId;
 
 /// A pool with a limit has a permit for every so many slots, and at least [`MIN_PERMITS`].
 const SLOTS_PER_PERMIT: usize = 4;
@@ -24,9 +25,6 @@ const LIFETIME: Duration = Duration::from_millis(250);
 pub(crate) fn shared_sql_connections(max_connections: usize) -> usize {
     (max_connections / SLOTS_PER_PERMIT).max(MIN_PERMITS).min(max_connections)
 }
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct PermitId(u64);
 
 #[derive(Default)]
 pub(super) struct Permits {

@@ -53,8 +53,6 @@ struct QueuedRequest {
 }
 
 impl Batchable for QueuedRequest {
-    type Answer = RedisReply;
-
     /// A request that needs no replicas must not wait for them.
     fn is_compatible(&self, other: &Self) -> bool {
         self.replicas == other.replicas
@@ -137,7 +135,7 @@ impl RedisServer {
         requests: &[&QueuedRequest],
         replicas: u32,
         deadline: Instant,
-    ) -> Result<Answers<QueuedRequest>, Error> {
+    ) -> Result<Answers<RedisReply>, Error> {
         let commands = requests.iter().map(|request| Command {
             packed: &request.command,
             has_deadline: request.has_deadline,

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use super::SqlStatement;
 use crate::error::{Error, ErrorKind};
 use crate::store::Claim;
-use crate::store::net::stream::extended;
+use crate::store::api::call_context::extended;
 use crate::store::pool::{ConnectionFailure, Pool, Poolable};
 
 /// How long a non-waiting claim retries while another transaction holds the row lock. The timeout
@@ -208,7 +208,7 @@ pub(in crate::store) fn send_until<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::net::stream::extend;
+    use crate::store::api::call_context::extend;
 
     #[test]
     fn late_call_retries_a_locked_statement_in_its_extra_time() {

@@ -3,7 +3,8 @@
 use super::*;
 use crate::platform::clock::from_now;
 use crate::store::api::call_context::GRACE_PERIOD;
-use crate::store::pool::waiters::Waiters;
+use crate::store::pool::waiter::Waiter;
+use crate::store::pool::waiters::{Call, Waiters};
 
 /// The timeout of a call that is meant to run out of time.
 const SHORT: Duration = Duration::from_millis(100);
@@ -14,8 +15,11 @@ fn keep_responding<C: Poolable>(pool: &Pool<C>) {
     pool.state.lock().responded_at = from_now(Duration::from_secs(3600));
 }
 
+fn join(waiters: &mut Waiters, deadline: Instant) -> Arc<Waiter<Call>> {
+    CallContext::with_current(|context| waiters.join(context, deadline, false, None))
+}
+
 /// Returns whether the deadline of a late call is extended when it gets the pool's only slot.
-#[cfg(feature = "servers")]
 fn is_late_call_extended(has_connection: bool) -> bool {
     // On a loaded machine, the call can time out before it gets the slot.
     let attempt = || {
@@ -40,13 +44,11 @@ fn is_late_call_extended(has_connection: bool) -> bool {
     (0..50).find_map(|_| attempt()).expect("the call should get the slot")
 }
 
-#[cfg(feature = "servers")]
 #[test]
 fn open_connection_extends_the_deadline_of_a_late_call() {
     assert!(is_late_call_extended(true));
 }
 
-#[cfg(feature = "servers")]
 #[test]
 fn silent_server_extends_no_deadline() {
     assert!(!is_late_call_extended(false));
@@ -55,8 +57,8 @@ fn silent_server_extends_no_deadline() {
 #[test]
 fn slot_without_a_connection_goes_to_a_call_with_time_to_connect() {
     let mut waiters = Waiters::default();
-    let join = |seconds| waiters.join(Instant::now() + Duration::from_secs(seconds), false, None);
-    let queue = [0, 0, 3600, 7200, 10_800].map(join);
+    let join_for = |seconds| join(&mut waiters, Instant::now() + Duration::from_secs(seconds));
+    let queue = [0, 0, 3600, 7200, 10_800].map(join_for);
     for (must_connect, index) in [(false, 0), (true, 4), (false, 1), (true, 2)] {
         assert!(Arc::ptr_eq(&waiters.pop_next(must_connect, true).unwrap(), &queue[index]));
     }
@@ -65,8 +67,8 @@ fn slot_without_a_connection_goes_to_a_call_with_time_to_connect() {
 /// Returns whether a call with this priority and deadline overtakes an ordinary call.
 fn overtakes(priority: Priority, deadline: Instant) -> bool {
     let mut waiters = Waiters::default();
-    waiters.join(test_deadline() + SHORT, false, None);
-    let second = call_context::with_priority(priority, || waiters.join(deadline, false, None));
+    join(&mut waiters, test_deadline() + SHORT);
+    let second = call_context::with_priority(priority, || join(&mut waiters, deadline));
     Arc::ptr_eq(&waiters.pop_next(false, true).unwrap(), &second)
 }
 
@@ -93,11 +95,10 @@ fn settlement_overtakes_after(earlier_deadline: Instant) -> bool {
     let deadline = test_deadline();
     drop(numbered(1).get(deadline).unwrap());
     let mut waiters = Waiters::default();
-    waiters.join(earlier_deadline, false, None);
+    join(&mut waiters, earlier_deadline);
     waiters.pop_next(false, true);
-    waiters.join(deadline + SHORT, false, None);
-    let second =
-        call_context::with_priority(LATE_SETTLEMENT, || waiters.join(deadline, false, None));
+    join(&mut waiters, deadline + SHORT);
+    let second = call_context::with_priority(LATE_SETTLEMENT, || join(&mut waiters, deadline));
     Arc::ptr_eq(&waiters.pop_next(false, true).unwrap(), &second)
 }
 
@@ -147,10 +148,12 @@ fn later_requests_keep_the_grace_period_of_their_call() {
     let pool = numbered(1);
     let deadline = Instant::now() + GRACE_PERIOD;
     drop(pool.get(deadline).unwrap());
-    let first = call_context::grace_period(deadline);
+    let grace_period =
+        |deadline| CallContext::with_current(|context| context.grace_period(deadline));
+    let first = grace_period(deadline);
     thread::sleep(SHORT);
-    assert_eq!(call_context::grace_period(deadline), first);
-    assert_eq!(call_context::grace_period(test_deadline()), GRACE_PERIOD);
+    assert_eq!(grace_period(deadline), first);
+    assert_eq!(grace_period(test_deadline()), GRACE_PERIOD);
 }
 
 #[test]
@@ -207,7 +210,9 @@ fn advancing_queue_for_a_full_server_restarts_no_timeout() {
             // The connection passes to a settlement, for which this thread then stands in.
             let mut state = pool.state.lock();
             call_context::with_priority(Priority::URGENT, || {
-                state.waiters.join(give_up_at, true, None)
+                CallContext::with_current(|context| {
+                    state.waiters.join(context, give_up_at, true, None)
+                })
             });
             let connection = held.connection.take().unwrap();
             state.release(Some(Idle { connection, until: NEVER, slice_ends: NEVER }));

@@ -15,9 +15,7 @@ impl Poolable for OnePermit {
 
 struct Request;
 
-impl Batchable for Request {
-    type Answer = ();
-}
+impl Batchable for Request {}
 
 /// Makes a call that could share a request, and runs `request` while it has a connection.
 fn call(pool: &Pool<OnePermit>, request: impl FnOnce()) -> Result<(), Error> {

@@ -39,8 +39,6 @@ impl Precondition for Call {
 }
 
 impl Batchable for Call {
-    type Answer = usize;
-
     fn locked_records(&self) -> impl Iterator<Item = RecordId> {
         self.record.map(|byte| RecordId([byte; 16])).into_iter()
     }
@@ -50,7 +48,7 @@ impl Batchable for Call {
     }
 }
 
-type SendBatch<'a> = dyn Fn(&[&Call], Instant) -> Result<Answers<Call>, Error> + Sync + 'a;
+type SendBatch<'a> = dyn Fn(&[&Call], Instant) -> Result<Answers<usize>, Error> + Sync + 'a;
 
 /// A pool with one connection, and the calls in each request that it has sent.
 struct Server {
@@ -59,7 +57,7 @@ struct Server {
 }
 
 #[allow(clippy::unnecessary_wraps, reason = "it is a `SendBatch`")]
-fn answer_all(calls: &[&Call], _: Instant) -> Result<Answers<Call>, Error> {
+fn answer_all(calls: &[&Call], _: Instant) -> Result<Answers<usize>, Error> {
     Ok(calls.iter().map(|call| Some(call.number)).collect())
 }
 
