@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::platform::clock::{self, Nanos, Timestamp};
 use crate::platform::sync::{Condvar, Mutex};
 use crate::store::common::process_local::ProcessLocal;
-use crate::store::pool::require_spare_capacity;
+use crate::store::pool::{Poolable, require_spare_capacity};
 use crate::store::{Heard, News, RecordId};
 
 /// Bounds of the polling interval, in nanoseconds.
@@ -96,9 +96,10 @@ impl MysqlListener {
         waits: &Arc<MysqlWaits>,
         deadline: Instant,
     ) -> Result<Self, Error> {
-        let connection = ProcessLocal::new(Some(require_spare_capacity(MysqlConnection::open(
-            server, deadline,
-        )?)?));
+        let mut connection = require_spare_capacity(MysqlConnection::open(server, deadline)?)?;
+        // A poll must notice soon if the connection was dropped since the previous one.
+        connection.mark_reused();
+        let connection = ProcessLocal::new(Some(connection));
         let reported = waits.state.lock().ended_count;
         Ok(Self { connection, waits: Arc::clone(waits), reported, last_poll: (0, 0) })
     }

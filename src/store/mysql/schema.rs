@@ -71,7 +71,6 @@ pub(super) fn prepare(connection: &mut MysqlConnection, deadline: Instant) -> Re
     let is_old = procedure.is_some();
     // Creating the schema takes longer than any request.
     let deadline = deadline.max(Instant::now() + OPEN_TIMEOUT);
-    connection.set_first_deadline(deadline);
     let script = tables();
     let (tables, procedure) =
         script.split_at(script.find("CREATE PROCEDURE").unwrap_or(script.len()));
