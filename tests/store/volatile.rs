@@ -1,11 +1,10 @@
 //! `at_most_once` gets no new key from a store that would lose it in a restart.
 
-use std::thread;
 use std::time::Duration;
 
 use mysql::prelude::Queryable;
 use onceflight::idempotency::Builder;
-use onceflight::store::{self, RecordKey, Response};
+use onceflight::store::{self, Response};
 use onceflight::{ErrorKind, IdempotencyTable, OnLeaseExpired, Role};
 use postgres::NoTls;
 use test_support::servers::Servers;
@@ -73,8 +72,8 @@ fn postgres_without_synchronous_commit_rejects_new_payments() {
 #[test]
 fn postgres_closes_its_volatile_sessions_once_a_new_one_is_durable() {
     let world = World::new(&POSTGRES);
-    let key = RecordKey::new(unique(), "locked").unwrap();
-    Client(store::open(&world.url).unwrap()).lead(&key, &claim());
+    let key = world.key("order");
+    world.store(); // This creates the tables, which the new role must not own.
     let mut admin = postgres::Client::connect(&world.url, NoTls).unwrap();
     let role = unique().replace('-', "_");
     let create = format!(
@@ -87,15 +86,8 @@ fn postgres_closes_its_volatile_sessions_once_a_new_one_is_durable() {
     admin.batch_execute(&format!("ALTER ROLE {role} RESET synchronous_commit")).unwrap();
     assert_eq!(store.check_durability(&key, soon()).unwrap_err().kind(), ErrorKind::Invalid);
 
-    // An eviction that waits for a lock occupies the old session, so a check opens a new one.
-    let mut locking = admin.transaction().unwrap();
-    let lock = "SELECT FROM onceflight_records WHERE id = $1 FOR UPDATE";
-    locking.execute(lock, &[&&key.id().0[..]]).unwrap();
-    thread::scope(|scope| {
-        scope.spawn(|| store.evict(&key, soon()).unwrap());
-        eventually_slow("a durable session", || store.check_durability(&key, soon()).ok());
-        locking.commit().unwrap();
-    });
+    // A check that finds the old session in use opens a new one.
+    concurrently(4, |_| eventually("a new session", || store.check_durability(&key, soon()).ok()));
     let old = format!("{sessions} AND pid = {old_session}");
     eventually("its end", || admin.query(&old, &[]).unwrap().is_empty().then_some(()));
     admin.batch_execute(&format!("DROP ROLE {role}")).unwrap();
@@ -122,11 +114,11 @@ fn open_table_follows_the_setting_of_its_redis() {
     server.query::<()>("CONFIG SET appendonly yes");
     assert_eq!(payments.run("first", paid).unwrap().role, Role::Led);
 
-    // The setting was not saved, and the table learns of that when it has logged in again.
+    // The setting was not saved, and only the retry's own claim logs in again.
     server.restart();
-    eventually_slow("a rejection", || {
-        payments.run(unique(), paid).err().filter(|error| error.kind() == ErrorKind::Invalid)
-    });
+    let error = payments.run("first", || unreachable!("the order was paid")).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
+    eventually_slow("a release", || payments.look_up("first").unwrap().is_none().then_some(()));
 }
 
 #[test]
