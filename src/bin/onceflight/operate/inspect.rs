@@ -18,6 +18,9 @@ use crate::time_format;
 /// Permanent results are stored with a TTL of 500 years, so any TTL above this one means "never".
 const PERMANENT: Duration = Duration::from_hours(400 * 365 * 24);
 
+/// The number of responses that a listing reads in one request, and thus holds in memory.
+const RESPONSES_PER_READ: usize = 250;
+
 /// Prints the records of a key, or lists those of a scope.
 pub fn inspect(args: InspectArgs) -> Result<ExitCode, CommandError> {
     let purpose = if args.unknown { Operation::ListUnknown } else { Operation::Inspect };
@@ -102,15 +105,17 @@ fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Command
         }
     }
     truncate_to_max(&mut records, max);
-    for record in &records {
-        // A completed record is read in full, because a listing omits the response, and the
-        // response may report an unknown outcome.
-        let whole = match record.state {
-            RecordState::Completed => selection.read(&record.key)?,
-            _ => None,
-        };
-        let state = state(selection, whole.as_ref().unwrap_or(record))?;
-        writeln!(out, "{}\t{state}", selector.display_key(&record.key))?;
+    for chunk in records.chunks(RESPONSES_PER_READ) {
+        // The records are read in full, because a listing omits the response, and the response may
+        // report an unknown outcome.
+        let keys: Vec<_> = chunk.iter().map(|record| &record.key).collect();
+        let mut batch =
+            selection.store.read_many(&keys, deadline()).unwrap_or_default().into_iter();
+        for record in chunk {
+            let whole = batch.next().map_or_else(|| selection.read(&record.key), Ok)?;
+            let state = state(selection, whole.as_ref().unwrap_or(record))?;
+            writeln!(out, "{}\t{state}", selector.display_key(&record.key))?;
+        }
     }
     Ok(if records.is_empty() { report_not_found(selection) } else { ExitCode::SUCCESS })
 }
