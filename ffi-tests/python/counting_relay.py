@@ -6,10 +6,11 @@ from contextlib import suppress
 
 
 class CountingRelay:
-    """Counts how often the server replies to a client that has sent something."""
+    """Counts how often the server replies to a client that has sent something, and with how many bytes."""
 
     def __init__(self, server_port):
         self.round_trips = 0
+        self.reply_bytes = 0
         self._server_port = server_port
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port = self._listener.getsockname()[1]
@@ -37,5 +38,7 @@ class CountingRelay:
                 elif has_request.is_set():
                     has_request.clear()
                     self.round_trips += 1
+                if is_reply:
+                    self.reply_bytes += len(data)
                 target.sendall(data)
             target.shutdown(socket.SHUT_WR)

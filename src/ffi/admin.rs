@@ -69,7 +69,7 @@ pub unsafe extern "C" fn onceflight_inspect(
                 return Ok(found.iter().map(|record| record_json(record, None)).collect());
             }
             let key = RecordKey::new(scope, bytes(key, key_len, "key")?)?;
-            let record = block(shared.operation()?.read(&key))?;
+            let record = block(shared.operation()?.read_without_payload(&key))?;
             let failure = shared.driver.failure_of(&key)?;
             Ok(record.iter().map(|record| record_json(record, failure.as_deref())).collect())
         })

@@ -168,10 +168,8 @@ fn no_write_is_confirmed(fixture: &Fixture) {
 
     disk.stall();
     let resent = confirmed_within(FIRST_TIMEOUT);
-    let mut repeated = confirmed_within(REPEAT_TIMEOUT);
+    let repeated = confirmed_within(REPEAT_TIMEOUT);
     disk.resume();
-    // A repeated batch of evictions only reads, and the claims that follow it wait for the disk.
-    repeated.retain(|name| *name != "evict_many");
     assert!(resent.is_empty() && repeated.is_empty(), "resent {resent:?}, repeated {repeated:?}");
 
     // Postgres may leave a repeated batch to the single calls.

@@ -98,3 +98,35 @@ fn forget_calls_a_failed_server_only_once() {
     assert_eq!(kind(one.forget("price")), ErrorKind::Store);
     assert_eq!(one.flaky.begun(Operation::Evict), 1);
 }
+
+/// The first byte of a key selects its server in a `Flaky`.
+#[test]
+fn failed_server_does_not_stop_evict_scope_on_the_others() {
+    let [one] = processes(default_options);
+    let keys = ["a", "b", "c", "d", "e", "f"];
+    for key in keys {
+        one.run(key, || response(1)).unwrap();
+    }
+    let first_listed = one.list_scope("", 1).unwrap().remove(0).key;
+    one.flaky.hold_eviction_replies(str::from_utf8(first_listed.key()).unwrap()).fail_all();
+    assert_eq!(kind(one.evict_scope("")), ErrorKind::Store);
+    assert!(one.list_scope("", keys.len()).unwrap().is_empty());
+}
+
+#[test]
+fn evict_scope_counts_only_the_records_that_it_has_deleted() {
+    let [one, two] = processes(|table| table.store_timeout(MAX_WAIT));
+    for key in ["kept", "gone"] {
+        one.run(key, || response(1)).unwrap();
+    }
+    // The first listing is that of the guards.
+    one.flaky.hold_next_reply(Operation::List).open();
+    let listed = one.flaky.hold_next_reply(Operation::List);
+    thread::scope(|scope| {
+        let operator = scope.spawn(|| one.evict_scope(""));
+        listed.wait_arrived(1);
+        assert!(two.evict("gone").unwrap());
+        listed.open();
+        assert_eq!(operator.join().unwrap().unwrap(), 1);
+    });
+}

@@ -88,6 +88,15 @@ impl Store for Batching {
         self.deliver(self.store.claim_many(claims, deadline))
     }
 
+    fn claim_small(
+        &self,
+        claims: &[(&RecordKey, Claim<'_>)],
+        deadline: Instant,
+    ) -> Result<Vec<Option<Claimed>>, Error> {
+        *self.claim_deadline.lock() = Some(deadline);
+        self.deliver(self.store.claim_small(claims, deadline))
+    }
+
     fn complete_many(&self, all: &[Completion<'_>], deadline: Instant) -> Result<Vec<bool>, Error> {
         self.deliver(self.store.complete_many(all, deadline))
     }
@@ -243,6 +252,23 @@ fn claims_and_completions_do_not_wait_for_busy_workers() {
 #[test]
 fn stale_copies_do_not_wait_for_busy_workers() {
     assert_batches_serve_each_caller("redis", options().stale_for(LONG));
+}
+
+/// A batch would hold the responses of all its callers in memory at once.
+#[test]
+fn large_response_is_left_to_a_single_claim() {
+    let setup = Setup::new("redis");
+    let table = setup.table(options());
+    let large = Response::new(200, &vec![7; 128 << 10]);
+    setup.other.run("large", || large.clone()).unwrap();
+    let claims = setup.occupy_claims(&table);
+    let singles = setup.store.singles.begun(Operation::Claim);
+    let begun = begin(&table, "large");
+    // A batch answers this later claim, so it has taken the earlier one too.
+    let _lead = lead(block_on(begin(&table, "new")));
+    drop(claims);
+    assert!(matches!(block_on(begun), Ok(StoreBegin::Replayed(response)) if response == large));
+    assert_eq!(setup.store.singles.begun(Operation::Claim), singles + 1);
 }
 
 #[test]

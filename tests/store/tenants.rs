@@ -7,6 +7,61 @@ use crate::harness::*;
 
 suite!(alone: listing_and_eviction_affect_one_scope);
 
+#[cfg(all(feature = "mysql", feature = "postgres", feature = "redis"))]
+mod round_trips {
+    use onceflight::IdempotencyTable;
+    use test_support::proxy::Proxy;
+
+    use super::fill;
+    use crate::harness::*;
+    use crate::redis_servers::Server;
+
+    const KEYS: usize = 1000;
+
+    /// Returns a table whose scope has [`KEYS`] records, and whose requests the proxy counts.
+    fn filled(url: &str, scope: &[u8]) -> (IdempotencyTable, Proxy) {
+        let open =
+            |url: &str| IdempotencyTable::builder().store_timeout(MAX_WAIT).open(url).unwrap();
+        fill(&open(url), scope, KEYS);
+        let (mut proxies, url) = Proxy::for_url(url);
+        (open(&url), proxies.remove(0))
+    }
+
+    /// Checks that `call` handles all records without a request for each. The limit is generous,
+    /// because the proxy reads a large request in several parts.
+    #[track_caller]
+    fn assert_few_requests(proxy: &Proxy, call: impl FnOnce() -> usize) {
+        let before = proxy.messages_received();
+        assert_eq!(call(), KEYS);
+        let parts = proxy.messages_received() - before;
+        assert!(parts < 300, "{parts}");
+    }
+
+    #[test]
+    fn redis_lists_and_evicts_by_pages_after_one_scan() {
+        let server = Server::start(&[]);
+        let (table, proxy) = filled(&server.url(), b"ada");
+        let take_scan_steps = || {
+            let stats: String = server.query("INFO commandstats");
+            server.query::<()>("CONFIG RESETSTAT");
+            let (_, calls) = stats.split_once("cmdstat_scan:calls=").expect("a scan");
+            calls.split_once(',').expect("more fields").0.parse::<u32>().expect("a number")
+        };
+        assert_few_requests(&proxy, || table.list_scope("ada", usize::MAX).unwrap().len());
+        let one_scan = take_scan_steps();
+        assert_few_requests(&proxy, || table.evict_scope("ada").unwrap());
+        assert_eq!(take_scan_steps(), one_scan);
+    }
+
+    #[test]
+    fn sql_servers_evict_by_pages() {
+        for world in [World::new(&POSTGRES), World::new(&MYSQL)] {
+            let (table, proxy) = filled(&world.url, &world.scope);
+            assert_few_requests(&proxy, || table.evict_scope(&world.scope).unwrap());
+        }
+    }
+}
+
 #[cfg(feature = "redis")]
 mod indexed {
     use super::indexed_listing_does_not_scan;

@@ -42,6 +42,7 @@ macro_rules! single_writes {
 impl Call<'_> {
     queries! {
         fn list(scope: &[u8], after: Option<RecordId>, max: usize) -> Vec<Record>;
+        fn list_one_of(scopes: &[&[u8]], position: usize, after: Option<RecordId>, max: usize) -> Vec<Record>;
         fn undecided(max: usize) -> Vec<Undecided>;
         fn listen() -> Box<dyn News>;
     }
@@ -59,7 +60,6 @@ impl Call<'_> {
     single_writes! {
         fn checkpoint(held: Held, data: &[u8]) -> Settled;
         fn forget() -> bool;
-        fn evict() -> bool;
     }
 
     pub async fn claim(&self, key: &RecordKey, claim: &Claim<'_>) -> Result<Claimed, Error> {
@@ -158,12 +158,16 @@ impl Call<'_> {
         Ok(())
     }
 
-    /// Like [`evict`](Self::evict), but can join a batch, which doesn't say whether a record existed.
-    pub async fn delete(&self, key: &RecordKey) -> Result<(), Error> {
-        if self.share(key, || Request::Evict).await?.is_none() {
-            self.evict(key).await?;
+    pub async fn evict(&self, key: &RecordKey) -> Result<bool, Error> {
+        if let Some(Answer::Evicted(existed)) = self.share(key, || Request::Evict).await? {
+            return Ok(existed);
         }
-        Ok(())
+        self.single(key, Write, |store, deadline| store.evict(key, deadline))
+    }
+
+    /// Like [`evict`](Self::evict), for a caller that doesn't care whether the record existed.
+    pub async fn delete(&self, key: &RecordKey) -> Result<(), Error> {
+        self.evict(key).await.map(drop)
     }
 
     pub async fn read(&self, key: &RecordKey) -> Result<Option<Record>, Error> {
@@ -171,6 +175,11 @@ impl Call<'_> {
             return Ok(record.map(|record| *record));
         }
         self.single(key, Read, |store, deadline| store.read(key, deadline))
+    }
+
+    pub async fn read_without_payload(&self, key: &RecordKey) -> Result<Option<Record>, Error> {
+        self.wait_for_thread().await;
+        self.single(key, Read, |store, deadline| store.read_without_payload(key, deadline))
     }
 
     /// Reads distinct records in one round trip for each server.
@@ -221,7 +230,11 @@ impl Call<'_> {
 
     /// Sends requests of one kind to one server, and returns the answers in order. A request
     /// without an answer must be sent alone. An error means that the server has stalled.
-    pub(super) fn send_batch(&self, requests: &[&Posted]) -> Result<Vec<Option<Answer>>, Error> {
+    pub(super) fn send_batch(
+        &self,
+        requests: &[&Posted],
+        is_backlog: bool,
+    ) -> Result<Vec<Option<Answer>>, Error> {
         /// Collects the arguments of the requests, all of which match the pattern.
         macro_rules! arguments {
             ($key:ident, $request:pat => $arguments:expr) => {{
@@ -244,7 +257,13 @@ impl Call<'_> {
                 });
                 let is_new = claims.iter().any(|(_, claim)| claim.following.is_none());
                 let results = self.admit(first_key, is_new, || {
-                    self.batch(Write, |store, deadline| store.claim_many(&claims, deadline))
+                    self.batch(Write, |store, deadline| {
+                        if is_backlog {
+                            store.claim_small(&claims, deadline)
+                        } else {
+                            store.claim_many(&claims, deadline)
+                        }
+                    })
                 })?;
                 return Ok(results
                     .into_iter()
@@ -253,10 +272,14 @@ impl Call<'_> {
             }
             Request::Read => {
                 let keys = arguments!(key, Request::Read => key);
-                let records =
-                    self.batch(Read, |store, deadline| store.read_many(&keys, deadline))?;
-                let answer = |record: Option<Record>| Some(Answer::Record(record.map(Box::new)));
-                return Ok(records.into_iter().map(answer).collect());
+                let records = self.batch(Read, |store, deadline| {
+                    if is_backlog {
+                        return store.read_small(&keys, deadline);
+                    }
+                    Ok(store.read_many(&keys, deadline)?.into_iter().map(Some).collect())
+                })?;
+                let answer = |record: Option<Record>| Answer::Record(record.map(Box::new));
+                return Ok(records.into_iter().map(|record| record.map(answer)).collect());
             }
             Request::Renew(_, lease) => {
                 let leads = arguments!(key, Request::Renew(held, _) => (key, *held));
@@ -275,7 +298,12 @@ impl Call<'_> {
             }
             Request::Evict => {
                 let keys = arguments!(key, Request::Evict => key);
-                self.batch(Write, |store, deadline| store.evict_many(&keys, deadline))
+                let results =
+                    self.batch(Write, |store, deadline| store.evict_each(&keys, deadline))?;
+                return Ok(results
+                    .into_iter()
+                    .map(|existed| existed.map(Answer::Evicted))
+                    .collect());
             }
             // Durability is a property of the server, so one check serves all its keys.
             Request::CheckDurability => self.batch(Read, |store, deadline| {

@@ -28,7 +28,7 @@ fn acquire_guard(table: &IdempotencyTable) -> u64 {
 /// Makes only the first store call of a `forget`.
 fn start_forget(table: &IdempotencyTable) {
     let guard = AuxRecord::Guard.key_of(&table.record_key(b"tea").unwrap());
-    assert!(table.shared.driver.evict_record(&guard).unwrap());
+    assert!(block(table.shared.driver.evict_record(&guard)).unwrap());
 }
 
 #[track_caller]
