@@ -75,6 +75,7 @@ impl Store for Batching {
         singles fn purge(max: usize) -> usize;
         singles fn listen() -> Box<dyn News>;
         store fn renew_many(leads: &[(&RecordKey, Held)], lease: Option<Duration>) -> Vec<bool>;
+        store fn release_many(releases: &[(&RecordKey, Held, Release)]) -> Vec<bool>;
         store fn read_many(keys: &[&RecordKey]) -> Vec<Option<Record>>;
         store fn evict_many(keys: &[&RecordKey]) -> Vec<bool>;
     }
@@ -162,7 +163,9 @@ impl Setup {
     fn occupy_completions(&self, table: &IdempotencyTable) -> Occupied<impl Sized + use<>> {
         let mut occupied = self.hold(Operation::Complete);
         for number in 0..WORKERS {
-            let lead = lead(block_on(begin(table, &format!("unsaved {number}"))));
+            // With a stale copy, the completion would be no single call.
+            let key = format!("unsaved {number}");
+            let lead = lead(block_on(table.request(&key).stale_for(Duration::ZERO).begin_async()));
             occupied.calls.push(lead.complete(page(0)));
         }
         occupied.gate.wait_together(WORKERS);
@@ -346,6 +349,78 @@ fn grant_without_a_caller_is_released() {
         let retry = setup.other.request("order").at_most_once().timeout(MAX_WAIT).begin();
         assert!(matches!(retry, Ok(Begin::Lead(_))), "{reply_is_lost} {closes}: {retry:?}");
     }
+}
+
+/// Without `at_most_once`, a lost claim is withdrawn instead of cancelled.
+#[test]
+fn claims_with_lost_replies_are_released_in_batches() {
+    const KEYS: usize = 300;
+    for options in [options().at_most_once(), options()] {
+        let setup = Setup::new("redis");
+        let table = setup.table(options);
+        let singles = &setup.store.singles;
+        let keys: Vec<_> = (0..KEYS).map(|number| number.to_string()).collect();
+        setup.store.loses_replies.store(true, Relaxed);
+        singles.every(Operation::Claim, Fault::Fail);
+        // The first release keeps the housekeeper busy until the others are queued.
+        let gate = Arc::new(Gate::default());
+        for operation in [Operation::Release, Operation::Withdraw] {
+            singles.every(operation, Fault::DelayRequest(Arc::clone(&gate)));
+        }
+        let outcomes = table.run_many(&keys, |_| unreachable!("no claim has succeeded"));
+        assert!(outcomes.iter().all(Result::is_err));
+        gate.open();
+        let is_led = |key| {
+            setup.other.look_up(key).unwrap().is_some_and(|record| record.lease_left.is_some())
+        };
+        wait_until("the releases", || !keys.iter().any(is_led));
+        let single_calls = singles.begun(Operation::Release) + singles.begun(Operation::Withdraw);
+        assert!(single_calls < KEYS / 2, "{single_calls}");
+    }
+}
+
+/// Each would otherwise wait for its own timeout, behind all the others.
+#[test]
+fn members_of_a_failed_batch_do_not_all_try_a_hanging_store() {
+    const MEMBERS: usize = 20 * WORKERS;
+    let setup = Setup::new("redis");
+    let table = setup.table(options().store_timeout(Duration::from_millis(500)));
+    let singles = &setup.store.singles;
+    setup.store.loses_replies.store(true, Relaxed);
+    for operation in [Operation::Claim, Operation::Read] {
+        singles.every(operation, Fault::DelayRequest(Arc::default()));
+    }
+    let begins: Vec<_> = (0..MEMBERS).map(|number| begin(&table, &number.to_string())).collect();
+    for begun in begins {
+        assert_eq!(block_on(begun).unwrap_err().kind(), ErrorKind::Store);
+    }
+    assert!(singles.begun(Operation::Claim) < MEMBERS / 2);
+}
+
+/// The leader would otherwise wait for a second timeout.
+#[test]
+fn completion_that_fails_after_its_batch_is_not_repeated() {
+    let setup = Setup::new("redis");
+    let table = setup.table(options());
+    let order = lead(block_on(begin(&table, "order")));
+    let completions = setup.occupy_completions(&table);
+    setup.store.loses_replies.store(true, Relaxed);
+    setup.store.singles.next(Operation::Complete, Fault::Locked);
+    let completed = order.complete(page(1));
+    drop(completions);
+    let refused = block_on(completed).unwrap_err();
+    assert_eq!(refused.error.kind(), ErrorKind::Store);
+    block_on(refused.lead.expect("the lead is live").complete(page(1))).unwrap();
+}
+
+#[test]
+fn keys_beyond_max_in_flight_are_read_together() {
+    let setup = Setup::new("redis");
+    let table = setup.table(options().max_in_flight(4));
+    let keys: Vec<_> = (0..CALLERS).map(|number| number.to_string()).collect();
+    let outcomes = table.run_many(&keys, |missing| vec![page(0); missing.len()]);
+    assert_eq!(4, outcomes.iter().filter(|outcome| outcome.is_ok()).count());
+    assert_eq!(0, setup.store.singles.begun(Operation::Read));
 }
 
 #[cfg(feature = "http")]

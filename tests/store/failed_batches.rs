@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use onceflight::idempotency::Begin;
 use onceflight::store::{self, Claim, Claimed, Held, RecordKey, RecordState, Release, Settled};
 use onceflight::{IdempotencyTable, Response};
 use test_support::proxy::Proxy;
@@ -24,11 +25,18 @@ suite_of_batches!(alone:
 );
 
 mod round_trips {
-    use super::{failed_batch_and_its_retry_take_few, failed_run_takes_four};
+    use super::{
+        failed_batch_and_its_retry_take_few, failed_run_takes_four, miss_with_stale_for_takes_four,
+        stored_failure_takes_three,
+    };
     use crate::harness::suite;
 
-    suite!(@postgres, POSTGRES, "postgres": alone: failed_batch_and_its_retry_take_few, failed_run_takes_four);
-    suite!(@redis, REDIS, "redis": alone: failed_batch_and_its_retry_take_few, failed_run_takes_four);
+    suite!(@postgres, POSTGRES, "postgres": alone:
+        failed_batch_and_its_retry_take_few, failed_run_takes_four, stored_failure_takes_three,
+        miss_with_stale_for_takes_four);
+    suite!(@redis, REDIS, "redis": alone:
+        failed_batch_and_its_retry_take_few, failed_run_takes_four, stored_failure_takes_three,
+        miss_with_stale_for_takes_four);
     suite!(@mysql, MYSQL, "mysql": alone: failed_batch_and_its_retry_take_few);
 }
 
@@ -157,10 +165,40 @@ fn failed_batch_and_its_retry_take_few(world: &World) {
 /// The four are the claim, two writes of the failure message, and the release.
 fn failed_run_takes_four(world: &World) {
     let (proxy, table) = table_behind_proxy(world);
+    let fail = || drop(table.try_run(unique(), || Err("it is down")).unwrap_err());
+    assert_eq!(4, fewest_round_trips(&proxy, fail));
+}
+
+/// Python's `run` ends like this, so that the followers in other processes get its exception.
+fn stored_failure_takes_three(world: &World) {
+    let (proxy, table) = table_behind_proxy(world);
+    let fail = || {
+        let key = unique();
+        let Ok(Begin::Lead(lead)) = table.begin(&key) else { panic!("the key is new") };
+        lead.set_failure("it is down").unwrap();
+        lead.complete_for(Response::new(500, b""), Duration::ZERO).unwrap();
+        let reader =
+            IdempotencyTable::builder().scope(&world.scope).over(world.another().0).unwrap();
+        assert_eq!(Some("it is down"), reader.last_failure(&key).unwrap().as_deref());
+    };
+    assert_eq!(3, fewest_round_trips(&proxy, fail));
+}
+
+/// The four are the claim, the read and the claim of the stale copy, and both completions.
+fn miss_with_stale_for_takes_four(world: &World) {
+    let (proxy, table) = table_behind_proxy(world);
+    let miss = || {
+        let key = unique();
+        table.request(&key).ttl(LONG).stale_for(LONG).run(|| Response::new(200, b"")).unwrap();
+    };
+    assert_eq!(4, fewest_round_trips(&proxy, miss));
+}
+
+fn fewest_round_trips(proxy: &Proxy, call: impl Fn()) -> u64 {
     let count = |_| {
         let before = proxy.messages_received();
-        table.try_run(unique(), || Err("it is down")).unwrap_err();
+        call();
         proxy.messages_received() - before
     };
-    assert_eq!((0..ATTEMPTS).map(count).min(), Some(4));
+    (0..ATTEMPTS).map(count).min().expect("there are attempts")
 }

@@ -64,6 +64,8 @@ mod overload;
 #[cfg(feature = "sqlite")]
 mod processes;
 #[cfg(feature = "stores")]
+mod queued_cancellations;
+#[cfg(feature = "stores")]
 mod shared_requests;
 #[cfg(feature = "stores")]
 mod short_leads;

@@ -14,6 +14,7 @@ suite!(
     one_process_refreshes_while_others_get_the_stale_response,
     stale_response_survives_every_kind_of_failed_refresh,
     stale_response_expires,
+    forget_during_the_first_work_leaves_no_stale_response,
     late_completion_replaces_the_stale_copy,
     oversized_refresh_leaves_the_old_result,
     batch_refreshes_stale_keys_while_other_batches_get_the_old_results,
@@ -212,4 +213,13 @@ fn evict_scope_deletes_stale_copies(world: &World) {
         Err(error) => assert_eq!(error.kind(), ErrorKind::Unsupported),
         Ok(_) => assert_eq!(lead(table.begin("k")).stale(), None),
     }
+}
+
+/// The first leader claims the copy before its work, so it doesn't check for a `forget` afterwards.
+fn forget_during_the_first_work_leaves_no_stale_response(world: &World) {
+    let [one, other] = [(); 2].map(|()| process(world));
+    let first = lead(one.begin("k"));
+    assert!(!other.forget("k").unwrap(), "the key has no response yet");
+    first.complete(number(1)).unwrap();
+    assert_eq!(lead(other.begin("k")).stale(), None);
 }
