@@ -252,15 +252,17 @@ impl ClaimPermit {
     /// Wraps the lead of a group's flight. `has_rejoined` says that the caller has rejected the
     /// outcome of an earlier group, so its followers might come from that group too. `tracked_key`
     /// provides the last `forget` before the caller began.
+    ///
+    /// The permit is boxed, because it moves through every transition of an attempt.
     pub fn new(
         groups: &Arc<LocalGroups>,
         granted: Granted,
         has_rejoined: bool,
         tracked_key: &Arc<TrackedKey>,
-    ) -> Result<Self, Error> {
+    ) -> Result<Box<Self>, Error> {
         // The permit exists before anything can fail, so that an error drops the permit and the
         // next follower receives it.
-        let mut permit = Self {
+        let mut permit = Box::new(Self {
             groups: Arc::clone(groups),
             group: granted.id.get(),
             token: Token::NOBODY,
@@ -274,7 +276,7 @@ impl ClaimPermit {
             is_locked: false,
             failing_since: NEVER,
             remote: None,
-        };
+        });
         if granted.attempt > 1
             && let Ok(details) = groups.flights.details(granted.id)
             && let Some([epoch, sequence, successor, failing_since]) = details.note

@@ -5,10 +5,11 @@
 //!
 //! Lock order: the driver locks the handovers before the registry.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::cleanup::Cleanup;
+use crate::idempotency::IdMap;
 use crate::store::RecordKey;
 
 /// Maximum number of remembered handovers. The table still finishes an older settlement, but its
@@ -26,7 +27,7 @@ pub(super) enum Handover {
 
 #[derive(Default)]
 pub(super) struct Handovers {
-    by_lead: HashMap<u64, Handover>,
+    by_lead: IdMap<Handover>,
     /// The IDs in insertion order, including those of removed handovers.
     order: VecDeque<u64>,
 }
