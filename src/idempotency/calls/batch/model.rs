@@ -132,7 +132,7 @@ impl Model {
         let key = &self.keys[member];
         let call = self.calls.start(Purpose::Claim { limit: FOREVER });
         let token = Token::draw().unwrap();
-        let claim = crate::idempotency::auxiliary::record::internal_claim(token, None, Some(HOUR));
+        let claim = Claim { token, ..Claim::for_test() };
         let result = match call.claim(key, &claim).await {
             Ok(Claimed::Lead(_)) if member.is_multiple_of(WITHDRAWING_INTERVAL) => {
                 call.withdraw(key, token).await.map(|()| Outcome::Withdrawn)
