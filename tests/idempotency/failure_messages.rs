@@ -47,31 +47,21 @@ fn message_is_retained_while_its_key_is_blocked() {
     wait_until("another day later", || one.last_failure("k").unwrap().is_none());
 }
 
-/// The message of a blocked key has no expiry, so it would stay for good.
 #[test]
-fn leader_of_an_evicted_key_leaves_no_permanent_message() {
-    let [one, two] = processes(|table| table.at_most_once().lease(LONG));
-    let lead = one.begin("k").lead();
-    two.evict("k").unwrap();
-    lead.set_failure(TEXT).unwrap();
-    lead.abandon().unwrap();
-    assert_eq!(two.last_failure("k").unwrap(), None);
-}
-
-#[test]
-fn leader_of_an_evicted_key_leaves_no_message_for_its_successor() {
-    for is_dropped in [false, true] {
+fn leader_of_an_evicted_key_leaves_no_message() {
+    for settle in ["abandon", "drop", "complete_for zero"] {
         let [one, two] = processes(|table| table.lease(LONG));
         let lead = one.begin("k").lead();
         two.evict("k").unwrap();
-        let successor = two.begin("k").lead();
         lead.set_failure(TEXT).unwrap();
-        if is_dropped {
-            drop(lead);
-        } else {
-            assert_eq!(kind(lead.abandon()), ErrorKind::Stale);
+        match settle {
+            "abandon" => lead.abandon().unwrap(),
+            "drop" => drop(lead),
+            _ => {
+                assert_eq!(kind(lead.complete_for(response(500), Duration::ZERO)), ErrorKind::Stale)
+            }
         }
-        assert_eq!(successor.last_failure().unwrap(), None);
+        assert_eq!(two.last_failure("k").unwrap(), None, "{settle}");
     }
 }
 

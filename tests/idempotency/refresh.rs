@@ -338,3 +338,12 @@ fn failure_of_a_shared_read_reaches_later_callers() {
         }
     });
 }
+
+/// The lead would otherwise keep its key, although no caller has received it.
+#[test]
+fn panic_during_the_read_of_the_copy_does_not_lose_the_lead() {
+    let [one] = processes(|table| table.ttl(LONG).stale_for(LONG));
+    one.flaky.next(Operation::Read, Fault::Panic);
+    let outcomes = one.run_many(["a", "b"], |missing| vec![response(1); missing.len()]);
+    assert!(outcomes.into_iter().all(|outcome| outcome.unwrap().role == Role::Led));
+}

@@ -26,16 +26,16 @@ suite_of_batches!(alone:
 
 mod round_trips {
     use super::{
-        failed_batch_and_its_retry_take_few, failed_run_takes_four, miss_with_stale_for_takes_four,
-        stored_failure_takes_three,
+        abandoned_run_takes_five, failed_batch_and_its_retry_take_few,
+        miss_with_stale_for_takes_four, stored_failure_takes_three,
     };
     use crate::harness::suite;
 
     suite!(@postgres, POSTGRES, "postgres": alone:
-        failed_batch_and_its_retry_take_few, failed_run_takes_four, stored_failure_takes_three,
+        failed_batch_and_its_retry_take_few, abandoned_run_takes_five, stored_failure_takes_three,
         miss_with_stale_for_takes_four);
     suite!(@redis, REDIS, "redis": alone:
-        failed_batch_and_its_retry_take_few, failed_run_takes_four, stored_failure_takes_three,
+        failed_batch_and_its_retry_take_few, abandoned_run_takes_five, stored_failure_takes_three,
         miss_with_stale_for_takes_four);
     suite!(@mysql, MYSQL, "mysql": alone: failed_batch_and_its_retry_take_few);
 }
@@ -162,11 +162,11 @@ fn failed_batch_and_its_retry_take_few(world: &World) {
     assert!((0..ATTEMPTS).any(takes_few));
 }
 
-/// The four are the claim, two writes of the failure message, and the release.
-fn failed_run_takes_four(world: &World) {
+/// The five are the claim, a read, two writes of the failure message, and the release.
+fn abandoned_run_takes_five(world: &World) {
     let (proxy, table) = table_behind_proxy(world);
     let fail = || drop(table.try_run(unique(), || Err("it is down")).unwrap_err());
-    assert_eq!(4, fewest_round_trips(&proxy, fail));
+    assert_eq!(5, fewest_round_trips(&proxy, fail));
 }
 
 /// Python's `run` ends like this, so that the followers in other processes get its exception.

@@ -121,7 +121,7 @@ impl RequestNote {
         let claim = Claim { keep: Some(Duration::ZERO), take_over: true, ..claim };
         let mut claimed = call.claim(key, &claim).await?;
         if !matches!(claimed, Claimed::Lead(_)) {
-            call.delete(key).await?;
+            call.evict(key).await?;
             claimed = call.claim(key, &claim).await?;
         }
         Ok(if let Claimed::Lead(grant) = claimed { Some(grant.epoch) } else { None })

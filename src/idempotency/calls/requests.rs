@@ -1,7 +1,7 @@
 //! The methods of [`Store`](crate::store::Store), as requests of a [`Call`].
 //!
-//! Every request is `async`, so that no member of a batch can block the others. A request that has
-//! a batch method is posted first. Any other request waits for a thread.
+//! Every request is `async`, so that no member of a batch can block the others. A request for a
+//! record is posted first, and any other request waits for a thread.
 
 #![allow(clippy::disallowed_methods, reason = "this is the one place that calls the store")]
 
@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use super::Call;
 use super::call::Access::{Read, Write};
-use super::posted::{Answer, Posted, Request};
 use crate::error::{Error, ErrorKind};
 use crate::store::api::call_context;
+use crate::store::api::request::{self, Answer, Operation, OwnedClaim, Request};
 use crate::store::{
     Claim, Claimed, Completion, Held, News, Record, RecordId, RecordKey, Release, Response,
     Settled, Token, Undecided,
@@ -29,12 +29,12 @@ macro_rules! queries {
     )*};
 }
 
-/// Implements the writes that have neither a batch method nor a rule of their own.
-macro_rules! single_writes {
-    ($(fn $method:ident($($name:ident: $type:ty),*) -> $output:ty;)*) => {$(
+/// Implements the requests for a record that have neither a batch method nor a rule of their own.
+macro_rules! unbatched {
+    ($($access:ident fn $method:ident($($name:ident: $type:ty),*) -> $output:ty;)*) => {$(
         pub async fn $method(&self, key: &RecordKey, $($name: $type),*) -> Result<$output, Error> {
-            self.wait_for_thread().await;
-            self.single(key, Write, |store, deadline| store.$method(key, $($name,)* deadline))
+            self.share(key, || Operation::Unbatched).await?;
+            self.single(key, $access, |store, deadline| store.$method(key, $($name,)* deadline))
         }
     )*};
 }
@@ -57,13 +57,16 @@ impl Call<'_> {
         fn is_empty() -> bool;
     }
 
-    single_writes! {
-        fn checkpoint(held: Held, data: &[u8]) -> Settled;
-        fn forget() -> bool;
+    unbatched! {
+        Write fn checkpoint(held: Held, data: &[u8]) -> Settled;
+        Write fn forget() -> bool;
+        Read fn read_without_payload() -> Option<Record>;
     }
 
     pub async fn claim(&self, key: &RecordKey, claim: &Claim<'_>) -> Result<Claimed, Error> {
-        if let Some(Answer::Claimed(claimed)) = self.share(key, || Request::claim(claim)).await? {
+        if let Some(Answer::Claimed(claimed)) =
+            self.share(key, || Operation::Claim(OwnedClaim::new(claim))).await?
+        {
             return Ok(claimed);
         }
         self.admit(key, claim.following.is_none(), || {
@@ -77,7 +80,7 @@ impl Call<'_> {
         held: Held,
         lease: Option<Duration>,
     ) -> Result<Settled, Error> {
-        if self.share(key, || Request::Renew(held, lease)).await?.is_some() {
+        if self.share(key, || Operation::Renew { held, lease }).await?.is_some() {
             return Ok(Settled::Done);
         }
         let result =
@@ -106,7 +109,11 @@ impl Call<'_> {
         response: &Response,
         ttl: Duration,
     ) -> Result<Settled, Error> {
-        if self.share(key, || Request::Complete(held, response.clone(), ttl)).await?.is_some() {
+        if self
+            .share(key, || Operation::Complete { held, response: response.clone(), ttl })
+            .await?
+            .is_some()
+        {
             return Ok(Settled::Done);
         }
         self.single(key, Write, |store, deadline| {
@@ -129,7 +136,7 @@ impl Call<'_> {
             return Ok(vec![false; completions.len()]);
         }
         let requests = completions.iter().map(|&Completion { key, held, response, ttl }| {
-            self.posted(key, Request::Complete(held, response.clone(), ttl))
+            self.posted(key, Operation::Complete { held, response: response.clone(), ttl })
         });
         let answers = self.share_all(requests.collect()).await;
         answers.into_iter().map(|answer| Ok(answer.transpose()?.is_some())).collect()
@@ -141,7 +148,7 @@ impl Call<'_> {
         held: Held,
         release: Release,
     ) -> Result<Settled, Error> {
-        let settled = match self.share(key, || Request::Release(held, release)).await? {
+        let settled = match self.share(key, || Operation::Release { held, release }).await? {
             Some(_) => Settled::Done,
             None => self.single(key, Write, |store, deadline| {
                 store.release(key, held, release, deadline)
@@ -152,39 +159,29 @@ impl Call<'_> {
     }
 
     pub async fn withdraw(&self, key: &RecordKey, token: Token) -> Result<(), Error> {
-        self.wait_for_thread().await;
+        self.share(key, || Operation::Unbatched).await?;
         self.single(key, Write, |store, deadline| store.withdraw(key, token, deadline))?;
         self.calls.record_release();
         Ok(())
     }
 
     pub async fn evict(&self, key: &RecordKey) -> Result<bool, Error> {
-        if let Some(Answer::Evicted(existed)) = self.share(key, || Request::Evict).await? {
+        if let Some(Answer::Evicted(existed)) = self.share(key, || Operation::Evict).await? {
             return Ok(existed);
         }
         self.single(key, Write, |store, deadline| store.evict(key, deadline))
     }
 
-    /// Like [`evict`](Self::evict), for a caller that doesn't care whether the record existed.
-    pub async fn delete(&self, key: &RecordKey) -> Result<(), Error> {
-        self.evict(key).await.map(drop)
-    }
-
     pub async fn read(&self, key: &RecordKey) -> Result<Option<Record>, Error> {
-        if let Some(Answer::Record(record)) = self.share(key, || Request::Read).await? {
+        if let Some(Answer::Record(record)) = self.share(key, || Operation::Read).await? {
             return Ok(record.map(|record| *record));
         }
         self.single(key, Read, |store, deadline| store.read(key, deadline))
     }
 
-    pub async fn read_without_payload(&self, key: &RecordKey) -> Result<Option<Record>, Error> {
-        self.wait_for_thread().await;
-        self.single(key, Read, |store, deadline| store.read_without_payload(key, deadline))
-    }
-
     /// Reads distinct records in one round trip for each server.
     pub async fn read_all(&self, keys: &[&RecordKey]) -> Vec<Result<Option<Record>, Error>> {
-        let requests = keys.iter().map(|key| self.posted(key, Request::Read)).collect();
+        let requests = keys.iter().map(|key| self.posted(key, Operation::Read)).collect();
         let mut results = Vec::new();
         let mut outage: Option<Error> = None;
         for (key, answer) in keys.iter().zip(self.share_all(requests).await) {
@@ -201,7 +198,7 @@ impl Call<'_> {
     }
 
     pub async fn check_durability(&self, key: &RecordKey) -> Result<(), Error> {
-        if self.share(key, || Request::CheckDurability).await?.is_some() {
+        if self.share(key, || Operation::CheckDurability).await?.is_some() {
             return Ok(());
         }
         let result =
@@ -232,84 +229,22 @@ impl Call<'_> {
     /// without an answer must be sent alone. An error means that the server has stalled.
     pub(super) fn send_batch(
         &self,
-        requests: &[&Posted],
-        is_backlog: bool,
+        requests: &[&Request],
+        are_unrelated: bool,
     ) -> Result<Vec<Option<Answer>>, Error> {
-        /// Collects the arguments of the requests, all of which match the pattern.
-        macro_rules! arguments {
-            ($key:ident, $request:pat => $arguments:expr) => {{
-                let arguments =
-                    requests.iter().filter_map(|posted| match (&posted.key, &posted.request) {
-                        ($key, $request) => Some($arguments),
-                        _ => None,
-                    });
-                arguments.collect::<Vec<_>>()
-            }};
-        }
-
-        let Some(Posted { key: first_key, request, .. }) = requests.first() else {
-            return Ok(Vec::new());
+        let Some(Request { key, operation }) = requests.first() else { return Ok(Vec::new()) };
+        let send = |access| {
+            self.batch(access, |store, deadline| {
+                request::send_batch(store, requests, are_unrelated, deadline)
+            })
         };
-        let successes = match request {
-            Request::Claim(..) => {
-                let claims = arguments!(key, Request::Claim(bare, fingerprint) => {
-                    (key, Claim { fingerprint: fingerprint.as_deref(), ..*bare })
-                });
-                let is_new = claims.iter().any(|(_, claim)| claim.following.is_none());
-                let results = self.admit(first_key, is_new, || {
-                    self.batch(Write, |store, deadline| {
-                        if is_backlog {
-                            store.claim_small(&claims, deadline)
-                        } else {
-                            store.claim_many(&claims, deadline)
-                        }
-                    })
-                })?;
-                return Ok(results
-                    .into_iter()
-                    .map(|claimed| claimed.map(Answer::Claimed))
-                    .collect());
+        match operation {
+            Operation::Claim(_) => {
+                let mut claims = requests.iter().filter_map(|request| request.as_claim());
+                self.admit(key, claims.any(|(_, claim)| claim.following.is_none()), || send(Write))
             }
-            Request::Read => {
-                let keys = arguments!(key, Request::Read => key);
-                let records = self.batch(Read, |store, deadline| {
-                    if is_backlog {
-                        return store.read_small(&keys, deadline);
-                    }
-                    Ok(store.read_many(&keys, deadline)?.into_iter().map(Some).collect())
-                })?;
-                let answer = |record: Option<Record>| Answer::Record(record.map(Box::new));
-                return Ok(records.into_iter().map(|record| record.map(answer)).collect());
-            }
-            Request::Renew(_, lease) => {
-                let leads = arguments!(key, Request::Renew(held, _) => (key, *held));
-                self.batch(Write, |store, deadline| store.renew_many(&leads, *lease, deadline))
-            }
-            Request::Complete(..) => {
-                let completions = arguments!(key, Request::Complete(held, response, ttl) => {
-                    Completion { key, held: *held, response, ttl: *ttl }
-                });
-                self.batch(Write, |store, deadline| store.complete_many(&completions, deadline))
-            }
-            Request::Release(..) => {
-                let releases =
-                    arguments!(key, Request::Release(held, release) => (key, *held, *release));
-                self.batch(Write, |store, deadline| store.release_many(&releases, deadline))
-            }
-            Request::Evict => {
-                let keys = arguments!(key, Request::Evict => key);
-                let results =
-                    self.batch(Write, |store, deadline| store.evict_each(&keys, deadline))?;
-                return Ok(results
-                    .into_iter()
-                    .map(|existed| existed.map(Answer::Evicted))
-                    .collect());
-            }
-            // Durability is a property of the server, so one check serves all its keys.
-            Request::CheckDurability => self.batch(Read, |store, deadline| {
-                store.check_durability(first_key, deadline).map(|()| vec![true; requests.len()])
-            }),
-        }?;
-        Ok(successes.into_iter().map(|is_done| is_done.then_some(Answer::Done)).collect())
+            Operation::Read | Operation::CheckDurability => send(Read),
+            _ => send(Write),
+        }
     }
 }

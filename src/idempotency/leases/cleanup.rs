@@ -43,20 +43,20 @@ impl Cleanup {
         matches!(self, Self::Release(_, Release::Abandon))
     }
 
-    pub async fn send(self, call: &Call<'_>, key: &RecordKey) -> Result<Settled, Error> {
+    pub async fn send(self, call: &Call<'_>, key: &RecordKey) -> Result<(), Error> {
         match self {
-            Self::Release(held, release) => call.release(key, held, release).await,
-            Self::Evict => call.delete(key).await.map(|()| Settled::Done),
+            Self::Release(held, release) => call.release(key, held, release).await.map(drop),
+            Self::Evict => call.evict(key).await.map(drop),
             Self::Cancel(token, keep) => {
                 if cancel(call, key, token, keep, |_| true).await? == Settled::Done {
-                    return Ok(Settled::Done);
+                    return Ok(());
                 }
                 // The claim's transaction might still be committing. A withdrawal with any token
                 // waits for that commit, after which the cancellation is repeated. The withdrawal
                 // uses a new token so that it changes nothing. With the claim's own token, it would
                 // mark the record as abandoned unless the claim was the key's first attempt.
                 call.withdraw(key, Token::draw()?).await?;
-                cancel(call, key, token, keep, |_| true).await
+                cancel(call, key, token, keep, |_| true).await.map(drop)
             }
             Self::Withdraw(token) => {
                 // Withdrawals can't share a round trip. A cancellation can, and it has the same
@@ -65,9 +65,9 @@ impl Cleanup {
                 if is_in_batch()
                     && cancel(call, key, token, Duration::ZERO, is_first).await? == Settled::Done
                 {
-                    return Ok(Settled::Done);
+                    return Ok(());
                 }
-                call.withdraw(key, token).await.map(|()| Settled::Done)
+                call.withdraw(key, token).await
             }
         }
     }

@@ -104,7 +104,7 @@ impl Notes {
         let key = Self::key_of(record);
         let call = self.start_call(None);
         if timing == Timing::Deferred
-            || self.try_call(&call, &key, call.delete(&key)).await.is_none()
+            || self.try_call(&call, &key, call.evict(&key)).await.is_none()
         {
             self.housekeeper.delete_note(key, Cleanup::Evict);
         }

@@ -26,6 +26,8 @@ impl Batchable for Request {
 }
 
 impl Batchable for Group {
+    const IS_BATCH: bool = true;
+
     fn locked_records(&self) -> impl Iterator<Item = RecordId> {
         self.0.iter().flat_map(Request::locked_records)
     }

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
-use crate::store::api::request::{Operation, Request, arguments};
+use crate::store::api::request::{Operation, Request, arguments, keys};
 use crate::store::pool::{Answers, Pool, Poolable};
 use crate::store::{
     Claim, Claimed, Completion, Held, Record, RecordKey, Release, Response, Settled,
@@ -127,10 +127,6 @@ impl<C: Poolable> SharedCall<'_, C> {
         let len = self.key.scope().len() + self.key.key().len() + payload_len;
         self.pool.share(self.deadline, len, request, send_batch, alone)
     }
-}
-
-fn keys<'a>(requests: &[&'a Request]) -> Vec<&'a RecordKey> {
-    requests.iter().map(|request| &request.key).collect()
 }
 
 /// Converts the results of a batch. Only a single call finds out why a record has not changed.

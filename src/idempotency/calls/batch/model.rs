@@ -110,6 +110,7 @@ impl Model {
             lost_percent: *random.of(&[0, 30]),
             panic_percent: *random.of(&[0, 0, 10]),
             failed_server: random.one_in(2).then(|| random.below(SERVERS)),
+            fails_only_singles: random.one_in(2),
         };
         Self::with_faults(faults, seed, random.within(1..MAX_MEMBERS))
     }
@@ -187,6 +188,8 @@ struct Faults {
     lost_percent: u64,
     panic_percent: u64,
     failed_server: Option<u64>,
+    /// Whether that server still answers batches, so that its members reach their later requests.
+    fails_only_singles: bool,
 }
 
 #[derive(Default)]
@@ -233,7 +236,9 @@ impl FaultyStore {
     ) -> Result<Vec<Option<T>>, Error> {
         self.log.lock().batches += 1;
         assert!(keys.is_sorted_by(|key, next| key.id() < next.id()));
-        self.check_server(keys[0])?;
+        if !self.faults.fails_only_singles {
+            self.check_server(keys[0])?;
+        }
         let result = |index| (!self.happens(self.faults.omitted_percent)).then(|| request(index));
         let results = (0..keys.len()).map(result).collect();
         if self.happens(self.faults.panic_percent) {

@@ -104,7 +104,7 @@ impl PendingRelease {
     async fn send(&self, calls: &Calls, limit: Duration) -> Delivery {
         let call = calls.start(Purpose::Cleanup { limit });
         match caught(pin!(self.cleanup.send(&call, &self.key))).await {
-            Some(Ok(_)) => Delivery::Confirmed,
+            Some(Ok(())) => Delivery::Confirmed,
             Some(Err(_)) if call.was_skipped() => Delivery::Skipped,
             Some(Err(error)) if !error.is_unavailable() => Delivery::Unconfirmed,
             _ => Delivery::Unavailable,
@@ -121,13 +121,16 @@ impl ReleaseBatch {
         self.releases.iter().any(PendingRelease::frees_key)
     }
 
-    /// Sends the releases, each with the time `limit`.
-    pub fn send(self, calls: &Calls, limit: Duration) -> Option<FailedBatch> {
+    /// Sends the releases, each with the time `limit`, and none after `until`.
+    pub fn send(self, calls: &Calls, limit: Duration, until: Timestamp) -> Option<FailedBatch> {
         let mut deliveries = vec![Delivery::Skipped; self.releases.len()];
         let operations = self.releases.iter().zip(&mut deliveries);
-        Batch::new(calls).finish(operations.map(|(release, delivery)| async move {
-            *delivery = release.send(calls, limit).await;
-        }));
+        let deadline = clock::instant_after(clock::left_until(until));
+        Batch::new(calls).with_deadline(deadline).finish(operations.map(
+            |(release, delivery)| async move {
+                *delivery = release.send(calls, limit).await;
+            },
+        ));
         let is_unavailable = deliveries.contains(&Delivery::Unavailable);
         let remaining =
             self.releases.into_iter().zip(deliveries).filter_map(|(release, delivery)| {
