@@ -16,7 +16,7 @@ mutate polling-follower-keeps-its-worker store polling_followers_leave_workers_f
 mutate unsent-claim-is-released store claim_that_was_never_sent_is_not_released \
     src/idempotency/calls/call.rs 's/let may_be_sent = has_succeeded/$& || true/'
 mutate unsent-batch-is-released store batch_that_was_never_sent_is_not_released \
-    src/idempotency/claim/attempt/step.rs 's/claim\.sent_at = claim\.sent_at\.or\(call\.sent_at\(\)\);(\s*\})/claim.sent_at = Some(claim.opened_at);$1/'
+    src/idempotency/claim/attempt/step.rs 's/claim\.sent_at = call\.sent_at\(\);/claim.sent_at = Some(claim.opened_at);/'
 mutate queued-claim-is-sent-after-close store claim_in_the_queue_is_not_sent_after_the_table_has_closed \
     src/store/pool/slots.rs 's/if context\.is_stopped\(\)/$& \&\& false/'
 mutation drop-leaves-a-claim-in-flight idempotency close::drop_waits_for_the_release_of_a_claim_in_flight \
