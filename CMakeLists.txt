@@ -1,5 +1,5 @@
 # Builds the C libraries with Cargo, for FetchContent, add_subdirectory and `cmake --install`.
-# It defines the same targets as find_package(onceflight). See docs/reference/c-install.md.
+# It defines the same targets as find_package(onceflight). See docs/c/install.md.
 cmake_minimum_required(VERSION 3.16)
 
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS Cargo.toml)

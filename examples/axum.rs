@@ -1,5 +1,5 @@
 //! A shop that takes each order exactly once, despite client retries and server restarts.
-//! `docs/guides/axum.md` explains it.
+//! `docs/http/axum.md` explains it.
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://localhost/postgres

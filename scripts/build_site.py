@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Builds the manual and the API references as one site in TARGET/book/site: build_site.py TARGET
 
-`make docs` runs this after it has built the C library and the Rust documentation in TARGET. It uses the tools that
-scripts/site_tools.sh has installed there, and fails if a page of the manual has a broken link.
+`make docs` runs this after it has built the C library, the command and the Rust documentation in TARGET. It uses the
+tools that scripts/site_tools.sh has installed there, and fails if a page of the manual has a broken link.
 """
 
 from __future__ import annotations
@@ -15,9 +15,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import command_reference
+
 ROOT = Path(__file__).resolve().parent.parent
 LINK = re.compile(r"\]\(([^)#\s]+)")
-# A link in docs/api.md leads to a source file, and its title is the page that replaces that file on the site.
+# Such a link leads to a source file, and its title is the page that replaces that file on the site.
 API_LINK = re.compile(r'\]\(\S+ "(api/[^"]+)"\)')
 
 DOXYFILE = """\
@@ -48,7 +50,8 @@ def summary() -> str:
 def copy_pages(contents: str, pages: Path) -> None:
     """Copies the pages and the files that they link to, keeping the layout so that relative links stay valid."""
     for name in LINK.findall(contents):
-        text = API_LINK.sub(r"](../\1)", (ROOT / name).read_text(encoding="utf-8"))
+        to_root = "../" * name.count("/")
+        text = API_LINK.sub(rf"]({to_root}\1)", (ROOT / name).read_text(encoding="utf-8"))
         (pages / name).parent.mkdir(parents=True, exist_ok=True)
         (pages / name).write_text(text, encoding="utf-8")
         for link in LINK.findall(text):
@@ -57,6 +60,12 @@ def copy_pages(contents: str, pages: Path) -> None:
                 copy = pages / source.relative_to(ROOT)
                 copy.parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(source, copy)
+
+
+def add_commands(contents: str, program: Path, pages: Path) -> str:
+    """Writes the page with the command's help, and returns the table of contents with an entry for it."""
+    (pages / "docs" / "commands.md").write_text(command_reference.render(program), encoding="utf-8")
+    return contents.replace("\n# The project\n", "- [Commands](docs/commands.md)\n\n# The project\n", 1)
 
 
 def build_api_references(target: Path, api: Path) -> None:
@@ -82,6 +91,7 @@ def main() -> None:
 
     contents = summary()
     copy_pages(contents, pages)
+    contents = add_commands(contents, target / "debug" / "onceflight", pages)
     shutil.copy(ROOT / "docs" / "book.toml", book)
     shutil.copy(ROOT / "docs" / "site.css", book)
     (pages / "SUMMARY.md").write_text(contents, encoding="utf-8")

@@ -14,9 +14,7 @@ comment with only a file name, such as `# shop.py`.
 
 Tests cite the manual as docs/PAGE.md#HEADING, and each such heading must exist.
 
-docs/commands.md must equal the help of the `onceflight` command; scripts/command_reference.py rewrites it.
-
-DIR (target/release) must contain libonceflight.so, libonceflight.rlib and the command. --links needs no build.
+DIR (target/release) must contain libonceflight.so and libonceflight.rlib. --links needs no build.
 """
 
 from __future__ import annotations
@@ -33,8 +31,6 @@ from functools import cache
 from itertools import zip_longest
 from pathlib import Path
 from typing import NamedTuple
-
-import command_reference
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = [
@@ -247,13 +243,6 @@ def broken_citations() -> Iterator[str]:
                 yield f"{place(source, text, found.start())}: {found[0]} leads nowhere"
 
 
-def outdated_commands(program: Path) -> Iterator[str]:
-    if not program.exists():
-        yield f"docs/commands.md cannot be checked without {program}: build it with `--features cli`"
-    elif command_reference.PAGE.read_text(encoding="utf-8") != command_reference.render(program):
-        yield f"docs/commands.md differs from the help: run `scripts/command_reference.py {program}`"
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
@@ -272,8 +261,6 @@ def main() -> int:
         return 1 if faults else 0
 
     faults += unpublished(PAGES[0])
-    if command_reference.PAGE in pages:
-        faults += outdated_commands(lib_dir / "onceflight")
     found = [example for page in pages for example in examples(page)]
     passed = 0
     with ThreadPoolExecutor(2 * (os.cpu_count() or 1)) as threads:

@@ -5,6 +5,7 @@
 
 The `console` blocks of a page run in one shell, on a terminal, in an empty directory.
 
+- The comment `<!-- new shell -->` stops the servers. The blocks after it get a new shell and an empty directory.
 - `$ COMMAND` is followed by its output. `NAME$ COMMAND` runs on a simulated machine with its own home directory.
 - A command that ends in `&` is a server. Its log is not compared, and the shell waits until its ports accept.
 - A block whose first line is a comment such as `# shop.py` is saved under that name. If the name begins with
@@ -46,20 +47,18 @@ TIMEOUT = 300  # A page that hangs must fail the check instead of blocking it.
 
 # The requests on these pages must arrive while the backend sleeps. A loaded machine can delay one of them, so these
 # pages are repeated if their output differs.
-PAGES_THAT_SLEEP = {"slow-server.md"}
+PAGES_THAT_SLEEP = {ROOT / "docs/proxy/guide.md"}
 ATTEMPTS = 5
 
 # Each of these pages uses the files and the shell of an earlier page, whose transcript therefore runs first.
-EARLIER_PAGES = {
-    ROOT / "docs/pay-once-webhook.md": ROOT / "docs/pay-once.md",
-    ROOT / "docs/guides/unknown-outcomes.md": ROOT / "docs/guides/at-most-once.md",
-}
+EARLIER_PAGES = {ROOT / "docs/payments/checkout.md": ROOT / "docs/payments/guide.md"}
 
 # ffi-tests/clients/run.py runs these files of the manual, because each needs its own packages and a mock API.
 CLIENT_FILES = {"openai_client.py", "anthropic_client.py", "stripe_client.py", "aiohttp_client.py", "reqwest_client.rs"}
 # ffi-tests/python/test_recipes_*.py run these files, because each needs a broker.
 BROKER_FILES = {"celery_tasks.py", "celery_exports.py", "nats_consumer.py"}
 
+NEW_SHELL = "<!-- new shell -->"
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 FILE_NAME = re.compile(r"(?:#|//|/\*) (\w[\w/-]*\.\w+)(?: \*/)?\n")
 COMMAND = re.compile(r"^(\w*)\$ ((?:.*\\\n)*.*)\n", re.MULTILINE)
@@ -95,10 +94,14 @@ class Command(NamedTuple):
     output: str
 
 
-def steps_of(page: Path) -> Iterator[File | Command]:
-    if earlier_page := EARLIER_PAGES.get(page.resolve()):
-        yield from steps_of(earlier_page)
-    for language, text in BLOCK.findall(page.read_text(encoding="utf-8")):
+def text_of(page: Path) -> str:
+    earlier_page = EARLIER_PAGES.get(page.resolve())
+    earlier_text = text_of(earlier_page) if earlier_page else ""
+    return earlier_text + page.read_text(encoding="utf-8")
+
+
+def steps_of(markdown: str) -> Iterator[File | Command]:
+    for language, text in BLOCK.findall(markdown):
         if language == "console":
             parts = COMMAND.split(text)[1:]
             yield from map(Command, parts[0::3], parts[1::3], parts[2::3])
@@ -243,20 +246,26 @@ def transcript_fault(steps: list[File | Command], lib_dir: Path) -> str | None:
     return "\n".join([*difference, "The servers logged:", log])
 
 
-def faults_of(page: Path, lib_dir: Path) -> list[str]:
+def faults_of_shell(markdown: str, attempts: int, lib_dir: Path) -> list[str]:
     steps: list[File | Command] = []
     faults = []
-    for step in steps_of(page):
+    for step in steps_of(markdown):
         if isinstance(step, File) and step.name.startswith("examples/"):
             faults.append(excerpt_fault(step))
         else:
             steps.append(step)
     if steps:
-        for _ in range(ATTEMPTS if page.name in PAGES_THAT_SLEEP else 1):
+        for _ in range(attempts):
             if (fault := transcript_fault(steps, lib_dir)) is None:
                 break
         faults.append(fault)
-    return [f"{page}: {fault}" for fault in faults if fault]
+    return [fault for fault in faults if fault]
+
+
+def faults_of(page: Path, lib_dir: Path) -> list[str]:
+    attempts = ATTEMPTS if page.resolve() in PAGES_THAT_SLEEP else 1
+    shells = text_of(page).split(NEW_SHELL)
+    return [f"{page}: {fault}" for shell in shells for fault in faults_of_shell(shell, attempts, lib_dir)]
 
 
 def main() -> int:
@@ -265,8 +274,8 @@ def main() -> int:
     parser.add_argument("--installed", action="store_true", help="also run the pages that need an installation")
     parser.add_argument("pages", nargs="*", type=Path, metavar="PAGE", help="all of them, if none is named")
     options = parser.parse_args()
-    pages = [page for page in options.pages or PAGES if any(steps_of(page))]
-    pages = [page for page in pages if options.installed or not needs_installation(steps_of(page))]
+    pages = [page for page in options.pages or PAGES if any(steps_of(text_of(page)))]
+    pages = [page for page in pages if options.installed or not needs_installation(steps_of(text_of(page)))]
     continued = {EARLIER_PAGES.get(page.resolve()) for page in pages}
     pages = [page for page in pages if page.resolve() not in continued]
     with ThreadPoolExecutor(os.cpu_count()) as threads:

@@ -1,22 +1,14 @@
-#!/usr/bin/env python3
-"""Writes docs/commands.md from the help of the `onceflight` command: command_reference.py PROGRAM
-
-The page is committed, so that links to it also work in the repository. check_docs.py fails when it is outdated.
-"""
+"""Renders the help of the `onceflight` command as a page, which build_site.py adds to the site."""
 
 from __future__ import annotations
 
 import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 
-PAGE = Path(__file__).resolve().parent.parent / "docs" / "commands.md"
 INTRODUCTION = """\
 # Commands
-
-<!-- scripts/command_reference.py generates this page. -->
 
 This page lists every flag of the `onceflight` command, as `--help` prints it.
 """
@@ -55,9 +47,3 @@ def render(program: Path) -> str:
     commands = re.findall(r"^  (\w+) ", overview.partition("Commands:\n")[2].partition("\n\n")[0], re.MULTILINE)
     sections = [section(name, help_text(program, name)) for name in commands if name != "help"]
     return "\n".join([INTRODUCTION, code_block(overview), *sections])
-
-
-if __name__ == "__main__":
-    if len(sys.argv) != 2:
-        sys.exit(__doc__)
-    PAGE.write_text(render(Path(sys.argv[1]).resolve()), encoding="utf-8")

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Prints the source files of the core library in a directory, as the compiler listed them: core_files.sh LIBRARIES
-# Fails if one of them belongs to the stores, HTTP or the command. docs/design/overview.md promises that none does.
+# Fails if one of them belongs to the stores, HTTP or the command. src/README.md promises that none does.
 set -euo pipefail
 dependencies=$(realpath "${1:?usage: core_files.sh LIBRARIES}")/libonceflight.d
 cd "$(dirname "$0")/.."

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-TEXT = "".join((ROOT / f"docs/guides/{page}.md").read_text("utf-8") for page in ("http-clients", "client-retries"))
+TEXT = (ROOT / "docs/http/clients.md").read_text("utf-8")
 
 
 def program(file_name):

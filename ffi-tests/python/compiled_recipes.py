@@ -68,7 +68,7 @@ class EventsInRust(EventCases, CompiledTest):
             '"evt_42"': f"&{RUST_KEY}",
             f'{HANDLING}");': f'{HANDLING}"); {RUST_GATE}',
         }
-        return edited(block_of("processes.md", self.language), replacements)
+        return edited(block_of("stores/processes.md", self.language), replacements)
 
 
 class EventsInCpp(EventCases, CompiledTest):
@@ -80,7 +80,7 @@ class EventsInCpp(EventCases, CompiledTest):
             '"evt_42"': 'std::getenv("KEY")',
             f'{HANDLING}\\n";': f'{HANDLING}" << std::endl; {CPP_GATE}',
         }
-        return edited(block_of("processes.md", self.language), replacements)
+        return edited(block_of("stores/processes.md", self.language), replacements)
 
 
 class PaymentsInRust(PaymentCases, CompiledTest):
@@ -89,7 +89,7 @@ class PaymentsInRust(PaymentCases, CompiledTest):
     blocked = "Unknown"
 
     def program(self):
-        definitions = before(block_of("at-most-once.md", self.language), "for bank in")
+        definitions = before(block_of("stores/at-most-once.md", self.language), "for bank in")
         replacements = {
             "builder()": f"builder().{RUST_LEASE}",
             "match bank": f'match {{ println!("{CALLING}"); {RUST_GATE} bank }}',
@@ -103,7 +103,7 @@ class PaymentsInC(PaymentCases, CompiledTest):
     blocked = "blocked: an earlier attempt may have charged the card"
 
     def program(self):
-        definitions, _, calls = block_of("at-most-once.md", self.language).partition('printf("order-7')
+        definitions, _, calls = block_of("stores/at-most-once.md", self.language).partition('printf("order-7')
         key_format = edited(re.search(r'pay\(payments, (".*?")', calls)[1], {"order-7": "%s"})
         replacements = {
             "#include <stdio.h>": f"#include <stdio.h>\n#include <stdlib.h>\n#define KEY_FORMAT {key_format}",
@@ -127,7 +127,7 @@ class Transactions(CompiledTest):
             "if attempt == 1": f'println!("{INSERTED}"); {RUST_GATE} if attempt == 1',
             'println!("payments: {rows}");': "let _ = rows;",
         }
-        return edited(block_of("transactions.md", self.language), replacements)
+        return edited(block_of("stores/processes.md", self.language, "rusqlite"), replacements)
 
     def request(self, order="order 8", program=None):
         return self.spawn(self.command(program or self.program()), order)

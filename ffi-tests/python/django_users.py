@@ -131,7 +131,7 @@ def check_site_wide_password(sessions):
     assert responses == ["ada paid 7", "ada paid 7 again", "carried-out", "carried-out"] * 2, responses
 
     remedy = {}
-    exec(block_of("wsgi-asgi.md", "python", "# principals.py"), remedy)
+    exec(block_of("http/wsgi-asgi.md", "python", "# principals.py"), remedy)
     responses = pay_behind_password(remedy["wsgi_session_user"], remedy["asgi_session_user"], [*sessions, "stranger"])
     expected = ["ada paid 7", "ada paid 7 again", "bob paid 7", "AnonymousUser paid 7", "carried-out"]
     assert responses == expected * 2, responses

@@ -1,4 +1,4 @@
-"""Replaces the list of orders in docs/guides/wsgi-asgi.md with a file, which outlives the server's workers."""
+"""Replaces the list of orders in docs/http/wsgi-asgi.md with a file, which outlives the server's workers."""
 
 import os
 import time

@@ -4,15 +4,19 @@ import re
 
 from support import ROOT
 
-GUIDES = ROOT / "docs" / "guides"
+MANUAL = ROOT / "docs"
 EXAMPLES = ROOT / "examples"
 
 
 def block_of(page, language, containing=""):
-    """Returns the page's only program in this language that contains the text. A relative path names a guide."""
-    text = (GUIDES / page).read_text("utf-8")
+    """Returns the page's only program in this language that contains the text, or its first if no text is given.
+
+    A relative path starts in docs/.
+    """
+    text = (MANUAL / page).read_text("utf-8")
     blocks = [block for block in re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL) if containing in block]
-    assert len(blocks) == 1, f"{page} should have one {language} program with {containing!r}"
+    found = len(blocks) == 1 if containing else len(blocks) >= 1
+    assert found, f"{page} should have one {language} program with {containing!r}"
     return blocks[0]
 
 

@@ -10,7 +10,7 @@ from recipe_text import block_of
 
 from support import ROOT
 
-SCRIPT = block_of(ROOT / "docs/appendix/http.md", "js")
+SCRIPT = block_of(ROOT / "docs/http/idempotency-key.md", "js")
 # WordPress forms have a field that shadows `form.action`.
 FIELDS = '<input type="hidden" name="action" value="order"><button>Pay</button>'
 

@@ -28,7 +28,7 @@ class LongResults(RecipeTest):
         self.check(block_of(ROOT / "README.md", "c"), "350", buffer_size=16)
 
     def test_reference(self):
-        self.check(block_of(ROOT / "docs/reference/c-and-cpp.md", "c"), "42 pages", buffer_size=64)
+        self.check(block_of(ROOT / "docs/c/reference.md", "c"), "42 pages", buffer_size=64)
 
     def test_header(self):
         comment = re.search(r"@code.*?\n(.*?)@endcode", (ROOT / "include/onceflight.h").read_text(), re.DOTALL)[1]

@@ -1,4 +1,4 @@
-"""Tests the programs of docs/guides/celery.md with prefork workers on a private Redis."""
+"""Tests the programs of docs/stores/messages.md with prefork workers on a private Redis."""
 
 import os
 import runpy
@@ -76,8 +76,10 @@ class CeleryTasks(RecipeTest):
     def service(self, name="billing", lease=None, changes=None):
         """Installs both programs, and loads them as the application that queues tasks would."""
         replacements = {":6379": f":{self.port}", "RETRY_DELAY = 10": "RETRY_DELAY = 0.5", **(changes or {})}
-        invoices = edited(block_of("celery.md", "python", "# celery_tasks.py") + WORK, replacements)
-        exports = edited(block_of("celery.md", "python", "# celery_exports.py"), {"celery_tasks": f"{name}_tasks"})
+        invoices = edited(block_of("stores/messages.md", "python", "# celery_tasks.py") + WORK, replacements)
+        exports = edited(
+            block_of("stores/messages.md", "python", "# celery_exports.py"), {"celery_tasks": f"{name}_tasks"}
+        )
         programs = {
             f"{name}_tasks": self.configured(invoices, name, lease),
             f"{name}_exports": exports + "write_export = work",

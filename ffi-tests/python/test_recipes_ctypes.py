@@ -1,4 +1,4 @@
-"""Gives a follower to the program in docs/guides/other-languages.md that uses only ctypes."""
+"""Gives a follower to the program in docs/other-languages.md that uses only ctypes."""
 
 import unittest
 from unittest import mock

@@ -1,4 +1,4 @@
-"""Tries to get two callers into the locks of docs/guides/locks.md."""
+"""Tries to get two callers into the locks of docs/stores/locks.md."""
 
 import sqlite3
 from contextlib import closing
@@ -46,7 +46,7 @@ def service_command(url, service="billing"):
         "billing": service,
         "flush=True)": f"flush=True); {PYTHON_GATE}",
     }
-    program = edited(block_of("locks.md", "python", "# service.py"), replacements)
+    program = edited(block_of("stores/locks.md", "python", "# service.py"), replacements)
     return [*python_command(program), "this instance"]
 
 
@@ -60,7 +60,7 @@ class LockTest(RecipeTest):
 
 class Withdrawals(LockTest):
     def withdraw(self, amount, account="account 7", **options):
-        definitions = before(block_of("locks.md", "python", "def withdraw"), "with ThreadPoolExecutor")
+        definitions = before(block_of("stores/locks.md", "python", "def withdraw"), "with ThreadPoolExecutor")
         replacements = {
             'locks.db"': f'locks.db", {PYTHON_LEASE}',
             '"account 7"': 'os.environ["KEY"]',

@@ -1,4 +1,4 @@
-"""Tries to make the applications of docs/guides/wsgi-asgi.md lose or repeat an order, under gunicorn and uvicorn."""
+"""Tries to make the applications of docs/http/wsgi-asgi.md lose or repeat an order, under gunicorn and uvicorn."""
 
 import asyncio
 import json
@@ -155,7 +155,7 @@ class Gunicorn(ServerCases, RecipeTest):
     burst_flags = ("--preload", "--workers=2", f"--threads={BURST}")
 
     def program(self):
-        return block_of("wsgi-asgi.md", "python", "# api.py")
+        return block_of("http/wsgi-asgi.md", "python", "# api.py")
 
     def command(self):
         return ["-m", "gunicorn", "--bind", "127.0.0.1:0", "--chdir", str(self.folder)]
@@ -172,7 +172,9 @@ class Uvicorn(ServerCases, RecipeTest):
         # The gate is on another thread, so that the event loop can notice a disconnect and serve other requests.
         imports = "import asyncio\nfrom concurrent.futures import ThreadPoolExecutor\n"
         on_a_thread = "await asyncio.get_running_loop().run_in_executor(ThreadPoolExecutor(), orders.append, "
-        return imports + edited(block_of("wsgi-asgi.md", "python", "# async_api.py"), {"orders.append(": on_a_thread})
+        return imports + edited(
+            block_of("http/wsgi-asgi.md", "python", "# async_api.py"), {"orders.append(": on_a_thread}
+        )
 
     def command(self):
         return ["-m", "uvicorn", "--port", "0", "--no-access-log", "--app-dir", str(self.folder)]
@@ -181,7 +183,7 @@ class Uvicorn(ServerCases, RecipeTest):
 class WebSockets(RecipeTest):
     def test_only_a_known_user_can_connect(self):
         recipe = {}
-        program = block_of("wsgi-asgi.md", "python", "# async_api.py")
+        program = block_of("http/wsgi-asgi.md", "python", "# async_api.py")
         exec(edited(program, {"sqlite:": f"sqlite:{self.folder}/"}), recipe)
         sent = []
 

@@ -1,4 +1,4 @@
-"""Tests the programs of docs/guides/messages.md and docs/guides/nats.md with a private NATS JetStream server."""
+"""Tests the programs of docs/stores/messages.md with a private NATS JetStream server."""
 
 import asyncio
 import json
@@ -129,13 +129,17 @@ class Consumers:
 
 class BlockingConsumers(Consumers, RecipeTest):
     def program(self):
-        return block_of("messages.md", "python") + edited(BLOCKING_CLIENT, {"BROKER_URL": repr(self.url)})
+        return block_of("stores/messages.md", "python") + edited(BLOCKING_CLIENT, {"BROKER_URL": repr(self.url)})
 
 
 class AsyncConsumers(Consumers, RecipeTest):
     def program(self):
         replacements = {"nats://127.0.0.1:4222": self.url, "RETRY_DELAY = 10": "RETRY_DELAY = 0.5"}
-        return edited(block_of("nats.md", "python"), replacements) + ASYNC_HANDLER + QUICK_RECONNECTS
+        return (
+            edited(block_of("stores/messages.md", "python", "# nats_consumer.py"), replacements)
+            + ASYNC_HANDLER
+            + QUICK_RECONNECTS
+        )
 
     def test_consumer_outlasts_a_long_outage_of_the_broker(self):
         self.work.hold("first")

@@ -28,7 +28,7 @@ DECLINED = "the card was declined"
 
 
 class PaymentCases:
-    """The tests of docs/guides/at-most-once.md for every language.
+    """The tests of docs/stores/at-most-once.md for every language.
 
     A subclass has the `program`, a `command` that runs it, and the lines that it prints if `replayed` or `blocked`.
     """
@@ -87,7 +87,7 @@ class PaymentsInPython(PaymentCases, RecipeTest):
 
     def program(self):
         replacements = {'payments.db"': f'payments.db", {PYTHON_LEASE}', f'{CALLING}")': f'{CALLING}"); {PYTHON_GATE}'}
-        return edited(block_of("at-most-once.md", "python"), replacements)
+        return edited(block_of("stores/at-most-once.md", "python"), replacements)
 
     def test_a_double_click_with_a_declined_card_reports_the_decline_twice(self):
         program = edited(self.program(), {"try:": 'print("clicked")\ntry:'})
@@ -118,7 +118,7 @@ class BlockedPayments(RecipeTest):
     def test_a_refused_connection_after_the_charge_blocks_the_order(self):
         shop = {"__name__": __name__}
         replacements = {"Flask(__name__)": f"Flask(__name__, instance_path={str(self.folder)!r})"}
-        exec(edited(block_of("blocked-payments.md", "python"), replacements), shop)
+        exec(edited(block_of("payments/checkout.md", "python", "# shop.py"), replacements), shop)
         # The provider's SDK has lost the response to the charge, and cannot connect for its own retry.
         shop["charge"] = mock.Mock(side_effect=ConnectionRefusedError)
         client = shop["app"].test_client()
@@ -129,7 +129,7 @@ class BlockedPayments(RecipeTest):
 class ClientRetries(RecipeTest):
     def test_the_key_changes_only_after_a_decline(self):
         recipe = {"print": mock.Mock()}
-        exec(block_of("client-retries.md", "python", "def pay"), recipe)
+        exec(block_of("http/clients.md", "python", "def pay(client, order, card)"), recipe)
         cards_by_key = {}
         responses = [httpx.Response(402, text="declined"), httpx.Response(504, text="unknown")]
 

@@ -1,4 +1,4 @@
-"""Tries to make the workers of docs/guides/processes.md lose or repeat an event."""
+"""Tries to make the workers of docs/stores/processes.md lose or repeat an event."""
 
 import pytest
 from recipe_programs import (
@@ -60,7 +60,7 @@ class EventsInPython(EventCases, RecipeTest):
     command = staticmethod(python_command)
 
     def program(self):
-        definitions = before(block_of("processes.md", "python"), "if __name__")
+        definitions = before(block_of("stores/processes.md", "python"), "if __name__")
         replacements = {'events.db"': f'events.db", {PYTHON_LEASE}', "flush=True)": f"flush=True); {PYTHON_GATE}"}
         return edited(definitions, replacements) + 'print(receive(os.environ["KEY"]))'
 

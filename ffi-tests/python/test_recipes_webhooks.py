@@ -39,7 +39,7 @@ class Webhooks(RecipeTest):
         return server.wait_for_port(port), port
 
     def install_webhook(self, lease=None):
-        self.install("billing", self.configured(block_of("webhooks.md", "python"), lease=lease) + HANDLER)
+        self.install("billing", self.configured(block_of("stores/webhooks.md", "python"), lease=lease) + HANDLER)
 
     def test_burst_beside_slow_events_is_not_rejected(self):
         self.install_webhook()

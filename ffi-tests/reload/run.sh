@@ -14,7 +14,7 @@ trap 'rm -rf "$work"' EXIT
 
 # advised PREFIX prints the flags with this prefix from the recipe's paragraph.
 advised() {
-    awk -v RS= '/link a plugin that stays loaded/' "$root/docs/appendix/c-and-cpp.md" | grep -oP -- "(?<=\`)$1[^\`]+"
+    awk -v RS= '/link a plugin that stays loaded/' "$root/docs/c/install.md" | grep -oP -- "(?<=\`)$1[^\`]+"
 }
 
 flags="-Wall -Wextra -Wpedantic -Werror -I$root/include -fPIC -shared"

@@ -4,7 +4,7 @@
 //! with SipHash-2-4-128.
 //!
 //! Stores persist fingerprints, so the format must never change; a new format would need a new tag.
-//! `docs/design/fingerprint.md` defines the format, and `tests/vectors` checks it.
+//! `tests/vectors/README.md` defines the format, and `tests/vectors` checks it.
 
 mod request;
 
@@ -43,7 +43,7 @@ const FIELDS: &Tag = b"onceflight/fp/1\n";
 /// # Stability
 ///
 /// The same fields and secret produce the same bytes in every release, on every platform and in
-/// every language, so fingerprints can be stored. `docs/design/fingerprint.md` defines the format
+/// every language, so fingerprints can be stored. `tests/vectors/README.md` defines the format
 /// and lists test vectors.
 ///
 /// # Limits

@@ -114,7 +114,7 @@ class Process:
 
 
 def normalize(event: str) -> str:
-    """Gives each error the name that docs/errors.md uses, and abbreviates the oversized value."""
+    """Gives each error the name that docs/library/troubleshooting.md uses, and abbreviates the oversized value."""
     if event.startswith("error ONCEFLIGHT_E_"):
         return "error " + event.removeprefix("error ONCEFLIGHT_E_").title().replace("_", "")
     names = {"error InvalidArgument": "error Invalid", "error StoreFailed": "error Store", OVERSIZED: "oversized"}

@@ -147,7 +147,10 @@ def check_written(arguments: argparse.Namespace, targets: list[Target], scratch:
         for mark, text in scenario.marks.items():
             if mark == "difference":
                 if not re.fullmatch(r"docs/\S+\.md#\S+", text):
-                    yield "failed", f"{scenario.name}\na difference needs a link, such as docs/keys.md#leases"
+                    yield (
+                        "failed",
+                        f"{scenario.name}\na difference needs a link, such as docs/PAGE.md#HEADING",
+                    )
             elif arguments.previous and text not in " ".join((ROOT / "CHANGELOG.md").read_text().split()):
                 yield "failed", f"{scenario.name}\nCHANGELOG.md does not mention this {mark}: {text}"
         for target, outcome in zip(targets, outcomes):

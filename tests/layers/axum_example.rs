@@ -1,4 +1,4 @@
-//! Runs `examples/axum.rs`, the service that `docs/guides/axum.md` describes, as a process.
+//! Runs `examples/axum.rs`, the service that `docs/http/axum.md` describes, as a process.
 //!
 //! `ONCEFLIGHT_STOPS` sets how often it is restarted under load (default: 3).
 
@@ -229,7 +229,7 @@ fn restarts_under_load_take_each_order_once() {
 #[test]
 fn the_guide_has_the_dependencies_of_the_example() {
     let read = |path: &str| fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR")));
-    let (guide, manifest) = (read("docs/guides/axum.md").unwrap(), read("Cargo.toml").unwrap());
+    let (guide, manifest) = (read("docs/http/axum.md").unwrap(), read("Cargo.toml").unwrap());
     let (_, crates) = guide.split_once("```toml\n[dependencies]\n").unwrap();
     for line in crates.lines().take_while(|line| !line.starts_with("```")) {
         let (name, spec) = line.split_once(" = ").unwrap();

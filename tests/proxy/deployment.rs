@@ -22,7 +22,7 @@ use crate::server::text;
 
 /// Returns the value after the first `name` in the manual's deployment.
 fn manifest_value(name: &str) -> &'static str {
-    let manual = include_str!("../../docs/guides/deploy-proxy.md");
+    let manual = include_str!("../../docs/proxy/deploy.md");
     let deployment = manual.split_once("kind: Deployment").unwrap().1;
     deployment.split_once(name).expect(name).1.lines().next().unwrap().trim()
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests docs/run-once.md with real cron on two machines: machines.sh PROGRAM. It needs root, and takes two minutes.
+# Tests docs/jobs/guide.md with real cron on two machines: machines.sh PROGRAM. It needs root, and takes two minutes.
 #
 # Each machine has its own network, host name, processes and home, in namespaces that end with this script.
 set -euo pipefail
@@ -8,7 +8,7 @@ set -euo pipefail
 program=$(realpath "$1")
 cd "$(dirname "$0")/../.."
 . scripts/checks.sh
-page=docs/run-once.md
+page=docs/jobs/guide.md
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 chmod 755 "$work"
@@ -80,7 +80,7 @@ await test -s "$work/anna/code"
 check "the first machine stops its job" prints 123 cat "$work/anna/code"
 
 # systemd reads the manual's units.
-sed -n '/^```ini/,/^```$/p' docs/guides/schedulers.md | sed "s|/usr/bin/|$work/bin/|" |
+sed -n '/^```ini/,/^```$/p' docs/jobs/guide.md | sed "s|/usr/bin/|$work/bin/|" |
     awk -v to="$work" '/^# \/etc/ { sub(/.*\//, ""); file = to "/" $0; next } file && !/^```/ { print >file }'
 check "the timer" prints '' sh -c "systemd-analyze verify $work/report.service $work/report.timer 2>&1"
 report

@@ -353,7 +353,7 @@ fn long_listings_resume_and_finish() {
 /// Returns the documented ACL rules, without the commands that Redis 6.2 and 7.0 categorize
 /// differently.
 fn documented_acl() -> String {
-    let text = include_str!("../../docs/stores.md");
+    let text = include_str!("../../docs/stores/setup.md");
     let documented_acl =
         text.split('`').find(|code| code.starts_with("~onceflight:*")).expect("the rights");
     documented_acl

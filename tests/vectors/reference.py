@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Fingerprints and request keys, written a second time from docs/design/fingerprint.md alone.
+"""Fingerprints and request keys, written a second time from tests/vectors/README.md alone.
 
 The vectors that hold the library come from here, so they don't depend on the code they test.
 

@@ -11,7 +11,7 @@ from onceflight.django import once, provider_key
 def pay(request, order):
     ...  # Unless the order is paid, call bank.find(order) or bank.charge(..., idempotency_key=provider_key(request)).
 
-See docs/guides/django.md. This package is Django's adapter for ``_once``, whose docstring explains the steps.
+See docs/payments/frameworks.md. This package is Django's adapter for ``_once``, whose docstring explains the steps.
 """
 
 from ..errors import NothingHappened

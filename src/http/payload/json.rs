@@ -1,7 +1,7 @@
 //! Canonical JSON: one text for all serializations of a value.
 //!
 //! The canonical text is the shortest JSON text for the value, with each object's members sorted by
-//! name. `docs/design/fingerprint.md` has the full definition.
+//! name. `tests/vectors/README.md` has the full definition.
 //!
 //! Most of a typical body is already canonical, so the parser records only the bounds of each
 //! canonical *segment*, and rewrites the remaining bytes. The parser sorts members by relinking

@@ -2,7 +2,7 @@
 //! differently.
 //!
 //! The resulting fingerprints are stored. If you change this module, `legacy/names.rs` must
-//! still be able to compute those of existing records. `docs/design/fingerprint.md` defines the
+//! still be able to compute those of existing records. `tests/vectors/README.md` defines the
 //! format.
 
 mod fields;

@@ -13,7 +13,10 @@ RESULTS = {"storable": "receipt", "unstorable": object()}
 
 def run_recipe(release: str, page: str, url: str) -> dict:
     """Runs the page's first program on the store, and returns its global names."""
-    text = output_of("git", "show", f"{release}:docs/guides/{page}.md")
+    # Up to 0.2.0, the recipes were in docs/guides.
+    paths = [f"docs/{folder}/{page}.md" for folder in ("stores", "guides")]
+    (path,) = output_of("git", "ls-tree", "--full-tree", "--name-only", release, *paths).split()
+    text = output_of("git", "show", f"{release}:{path}")
     program = re.findall(r"```python\n(.*?)```", text, re.DOTALL)[0]
     names = {"__name__": "recipe"}
     exec(program.replace(f"sqlite:{page}.db", url), names)

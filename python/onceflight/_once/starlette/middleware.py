@@ -39,11 +39,11 @@ class IdempotencyMiddleware:
     | Option | Default |
     |-|-|
     | ``db``: an engine or its URL, for endpoints without a session | the database of the endpoint's session |
-    | ``wait``: seconds that a duplicate waits for the running request | see docs/http.md |
-    | ``keep_for``: seconds for which a response is stored | see docs/http.md |
+    | ``wait``: seconds that a duplicate waits for the running request | see docs/http/idempotency-key.md |
+    | ``keep_for``: seconds for which a response is stored | see docs/http/idempotency-key.md |
     | ``page``: the HTML of a rejection, as a template or a function of a ``Problem`` | a plain page |
     | ``document``: a function that turns the problem document, a dict, into the JSON for API clients | unchanged |
-    | ``secret``, ``aliases``, ``login_pages``, ``ignore_fields``, ``unique_keys``: see docs/http.md | |
+    | ``secret``, ``aliases``, ``login_pages``, ``ignore_fields``, ``unique_keys``: see docs/http/idempotency-key.md | |
     """
 
     def __init__(

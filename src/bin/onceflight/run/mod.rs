@@ -1,5 +1,5 @@
 //! The `run` command, which runs a job once across all machines that share a store. See
-//! `docs/run-once.md` for the user guide.
+//! `docs/jobs/guide.md` for the user guide.
 //!
 //! Each process claims the job's record (`wait.rs`). The process whose claim succeeds is the
 //! *leader*, and runs the job (`lead.rs`). The other processes are *followers*, and replay the

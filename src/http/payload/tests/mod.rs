@@ -26,7 +26,7 @@ fn packed(coding: &str, content_type: &str, body: impl AsRef<[u8]>, max_len: usi
     to.finish()
 }
 
-/// These fingerprints are stored. docs/design/fingerprint.md defines them.
+/// These fingerprints are stored. tests/vectors/README.md defines them.
 #[test]
 fn canonical_forms_match_stored_fingerprints() {
     let upload = "--b\r\ncontent-type: text/plain\r\nContent-Disposition:  form-data; name=\"b\"; filename=\"c\"\r\n\r\n\

@@ -1,7 +1,7 @@
 //! Model checking of the in-memory table, and of a store's queue. Each model is a small program that runs under thousands
 //! of schedules, with a possible context switch at every lock and atomic access.
 //!
-//! `docs/testing.md` explains how to run the models and replay a failure.
+//! `tests/README.md` explains how to run the models and replay a failure.
 
 mod batches;
 mod bounds;
