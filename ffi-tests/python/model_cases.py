@@ -16,6 +16,7 @@ from openai.types.chat import ChatCompletion
 from pydantic import BaseModel, ConfigDict, Field, HttpUrl, RootModel, SecretStr
 
 from onceflight import dedupe, typed_json
+from onceflight._values.json_writer import MIN_TAGGED_LIST
 
 from stores import Sqlite
 
@@ -84,6 +85,19 @@ class Stored(Sqlite, unittest.TestCase):
                 self.assertEqual((read, repr(read)), (model, repr(model)))
                 self.assertEqual(read.model_dump_json(exclude_unset=True), model.model_dump_json(exclude_unset=True))
 
+    def test_long_lists_of_models_keep_the_state_of_each(self):
+        numbers = range(MIN_TAGGED_LIST)
+        orders = [Order(lines=[Line(cents=number)] * number) for number in numbers]
+        orders[1] = Order(lines=[], day=date(2026, 5, 1), note=b"gift")
+        orders[2]._seen = 2
+        tags = [Tags([str(number)]) for number in numbers]
+        for models in (orders, tags, [Page[Order](items=orders)] * MIN_TAGGED_LIST):
+            self.assertTrue(typed_json.dumps(models).startswith('!{"!pydantic_columns"'))
+            for read, model in zip(self.round_trip(models), models):
+                self.assertEqual(
+                    (read, repr(read), read.model_fields_set), (model, repr(model), model.model_fields_set)
+                )
+
     def test_cached_property_is_not_stored(self):
         order = Order(lines=[])
         self.assertIsNot(order.connection, self.round_trip(order).connection)
@@ -101,11 +115,15 @@ class Stored(Sqlite, unittest.TestCase):
 
     def test_changed_model_is_migrated_or_outdated(self):
         text = typed_json.dumps(Line(cents=1))
+        columns = typed_json.dumps([Line(cents=1)] * MIN_TAGGED_LIST)
         changed = functools.partial(pydantic.create_model, "Line", __module__=__name__)
         with mock.patch.dict(globals(), Line=changed(notes=(list, Field(default_factory=list)))):
             self.assertEqual(typed_json.loads(text), Line())
+            self.assertEqual(typed_json.loads(text).model_fields_set, set())
+            self.assertEqual(typed_json.loads(columns), [Line()] * MIN_TAGGED_LIST)
         with mock.patch.dict(globals(), Line=changed(cents=(int, ...), currency=(str, ...))):
             self.assertRaisesRegex(typed_json.Outdated, "has no currency", typed_json.loads, text)
+            self.assertRaisesRegex(typed_json.Outdated, "has no currency", typed_json.loads, columns)
 
     def test_renamed_field_is_computed_again_only_with_the_default_key(self):
         model = functools.partial(pydantic.create_model, "Line", __module__=__name__)
@@ -155,6 +173,9 @@ class Stored(Sqlite, unittest.TestCase):
     def test_stored_format_is_stable(self):
         state = '{"fields": {"cents": 2}, "set": ["cents"], "extra": null, "private": null}'
         self.assertEqual(typed_json.loads(f'!{{"!pydantic": [["{__name__}:Line"], {state}]}}'), Line(cents=1))
+        parts = '{"fields": {"cents": [2]}, "set": [["cents"]], "extra": [null], "private": [null]}'
+        columns = f'!{{"!pydantic_columns": [["{__name__}:Line"], {parts}]}}'
+        self.assertEqual(typed_json.loads(columns), [Line(cents=1)])
         self.assertEqual(typed_json.loads('!{"!ndarray": [[1, 2], ["a", null]]}').tolist(), [["a", None]])
 
 

@@ -8,9 +8,10 @@ import os
 import subprocess
 import sys
 import tempfile
+import tracemalloc
 import unittest
 import warnings
-from collections import Counter, OrderedDict, namedtuple
+from collections import Counter, OrderedDict, deque, namedtuple
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from fractions import Fraction
@@ -20,8 +21,9 @@ from unittest import mock
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-from onceflight import dedupe, typed_json
+from onceflight import Unreadable, dedupe, typed_json
 from onceflight._values import classes
+from onceflight._values.json_writer import MIN_TAGGED_LIST
 
 from stores import Sqlite
 
@@ -97,6 +99,22 @@ class Slotted:
     name: str
 
 
+@dataclasses.dataclass
+class Empty:
+    pass
+
+
+@dataclasses.dataclass
+class Labelled(Slotted):
+    """Has one field in a slot, and one in its dict."""
+
+    label: str
+
+
+class Blob(bytes):
+    pass
+
+
 PARIS = ZoneInfo("Europe/Paris")
 TYPED = [
     (1, 2),
@@ -122,6 +140,9 @@ TYPED = [
     Total(Decimal("1.5"), "EUR"),
     Receipt(6, Total(Decimal("1.5"), "EUR"), [b"x"]),
     Slotted("a"),
+    Labelled("a", "b"),
+    Empty(),
+    {b"key": b"value", b"": bytearray(b"!!"), "!other": [b"a", (b"bc",)]},
     Page[int]([1]),
     [Decimal(1), Status.PAID, Size.SMALL, {Status.PAID: 1}],
     Receipt(6, Total(Decimal("1.5"), "EUR"), {1: 300, None: True, 1.5: Status.PAID}),
@@ -158,6 +179,7 @@ class Values(unittest.TestCase):
             (f'!{{"!set": [{{"!enum": ["{__name__}:Status", "PAID"]}}]}}', {Status.PAID}),
             (f'!{{"!enum": ["{__name__}:Access", 3]}}', Access.READ | Access.WRITE),
             ('![1, {"a": null}]', [1, {"a": None}]),
+            ('![{"!bytes": "AP8="}, {"!bytearray": "eA=="}]', [b"\x00\xff", bytearray(b"x")]),
         ):
             self.assertEqual(repr(typed_json.loads(text)), repr(value))
 
@@ -172,8 +194,9 @@ class Values(unittest.TestCase):
         with mock.patch.object(classes, "_imported", wraps=classes._imported) as look_up:
             typed_json.loads(typed_json.dumps(rows[:1]))
             for_one_row = look_up.call_count
-            self.assertEqual(typed_json.loads(typed_json.dumps(rows)), rows)
-        self.assertEqual(look_up.call_count, 2 * for_one_row)
+            for value in (rows, dict(enumerate(rows))):
+                self.assertEqual(typed_json.loads(typed_json.dumps(value)), value)
+        self.assertEqual(look_up.call_count, 3 * for_one_row)
 
     def test_value_is_not_modified(self):
         value = {"rows": [{"status": Status.PAID}], "total": (1,)}
@@ -235,6 +258,7 @@ class Values(unittest.TestCase):
     def test_reading_runs_no_user_code(self):
         for text in (
             '!{"!dataclass": ["subprocess:Popen", {"args": "true"}]}',
+            '!{"!dataclass_columns": ["subprocess:Popen", {"args": ["true"]}]}',
             '!{"!tuple": ["subprocess:Popen", "true"]}',
             '!{"!enum": ["os:environ", "PATH"]}',
             '!{"!dataclass": ["antigravity:Any", {}]}',
@@ -245,7 +269,112 @@ class Values(unittest.TestCase):
                     typed_json.loads(text)
 
 
+def many(value):
+    return [value] * MIN_TAGGED_LIST
+
+
+class LongLists(unittest.TestCase):
+    """Tests lists whose items share one tag."""
+
+    def assert_round_trips(self, value):
+        read = typed_json.loads(typed_json.dumps(value))
+        self.assertEqual((read, repr(read)), (value, repr(value)))
+        return read
+
+    def test_values_round_trip(self):
+        for value in TYPED + PLAIN:
+            with self.subTest(value):
+                self.assert_round_trips(many(value))
+                self.assert_round_trips(many(Page(value)))
+                self.assert_round_trips([*many(value), None])
+
+    def test_other_containers_round_trip(self):
+        days = [date(2026, 1, day) for day in range(1, 20)]
+        for container in (set, frozenset, tuple, deque, lambda keys: dict(zip(keys, reversed(keys)))):
+            self.assertEqual(typed_json.loads(typed_json.dumps(container(days))), container(days))
+
+    def test_stored_format_is_stable(self):
+        rows = [Page(Receipt(number, Decimal(number), Access(1 + number % 2))) for number in range(8)]
+        members = [{"!enum": [f"{__name__}:Access", name]} for name in ("READ", "WRITE")]
+        columns = {
+            "order": [1, 2, 3, 4, 5, 6, 7, 8],
+            "total": {"!each": ["!decimal", ["0", "1", "2", "3", "4", "5", "6", "7"]]},
+            "lines": {"!indexed": [members, [0, 1] * 4]},
+            "note": [""] * 8,
+        }
+        receipts = {"!dataclass_columns": [f"{__name__}:Receipt", columns]}
+        text = "!" + json.dumps({"!dataclass_columns": [f"{__name__}:Page", {"items": receipts}]})
+        self.assertEqual(typed_json.dumps(rows), text)
+        self.assertEqual(typed_json.loads(text), rows)
+
+    def test_rows_with_a_tag_each_are_read(self):
+        text = "!" + json.dumps(many({"!dataclass": [f"{__name__}:Page", {"items": {"!decimal": "1.5"}}]}))
+        self.assertEqual(typed_json.loads(text), many(Page(Decimal("1.5"))))
+
+    def test_row_keeps_an_attribute_that_the_others_lack(self):
+        rows = [*many(Page([])), Page([])]
+        rows[-1].cursor = 7
+        read = self.assert_round_trips(rows)
+        self.assertEqual(list(map(vars, read)), list(map(vars, rows)))
+
+    def test_changed_class_is_migrated_or_outdated(self):
+        def stored(**columns):
+            return "!" + json.dumps({"!dataclass_columns": [f"{__name__}:Receipt", columns]})
+
+        first, second = typed_json.loads(stored(order=[2, 3], total=[None, None]))
+        self.assertEqual([first, second], [Receipt(1, None), Receipt(2, None)])
+        self.assertIsNot(first.lines, second.lines)
+        with self.assertRaisesRegex(typed_json.Outdated, "has no total"):
+            typed_json.loads(stored(order=[2, 3]))
+
+    def test_cycle_is_rejected_without_copying_the_rows_at_each_level(self):
+        rows = []
+        rows += [Page(rows) for _ in range(2000)]
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        self.assertRaises(RecursionError, typed_json.dumps, rows)
+        _, peak = tracemalloc.get_traced_memory()
+        self.assertLess(peak, 2_000_000)
+
+
 class Stored(Sqlite, unittest.TestCase):
+    def test_bytes_are_stored_unencoded(self):
+        value = [b"\x00\xff", {"a": bytearray(b"x")}]
+        record = b'!!\x29\0\0\0[{"!bytes": 2}, {"a": {"!bytearray": 1}}]\x00\xffx'
+        for serializer in (typed_json, typed_json.exact):
+            table = self.table(serializer=serializer)
+            key = self.key()
+            table.run(key, lambda: value)
+            self.assertEqual(table.begin(key).data, record)
+        self.assertEqual(repr(typed_json.loads(record)), repr(value))
+
+    def test_damaged_attachments_are_unreadable(self):
+        table = self.table()
+        record = b'!!\x0d\0\0\0{"!bytes": 2}ab'
+        self.assertEqual(typed_json.loads(record), b"ab")
+        for damaged in (record[:-1], record + b"c", record[:4], b'!{"!bytes": 2}'):
+            key = self.key()
+            table.begin(key).complete(damaged)
+            with self.subTest(damaged), self.assertRaises(Unreadable):
+                table.run(key, self.fail)
+
+    def test_large_values_round_trip(self):
+        table = self.table()
+        for number, value in enumerate([os.urandom(200_000), "ü" * 200_000, ("x" * 200_000,)]):
+            table.run(number, lambda: value)
+            read = table.run(number, self.fail)
+            self.assertTrue(read == value and type(read) is type(value))
+
+    def test_hit_copies_large_bytes_once(self):
+        table = self.table()
+        size = 1_000_000
+        table.run("k", lambda: bytes(size))
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        table.run("k", self.fail)
+        _, peak = tracemalloc.get_traced_memory()
+        self.assertLess(peak, 1.5 * size)
+
     def test_leader_and_followers_get_equal_values(self):
         table = self.table()
         for number, value in enumerate(TYPED):
@@ -271,7 +400,9 @@ CHANGED = (
     (Counter("a"), "a value of type Counter comes back as dict"),
     ({(1,): Counter("a")}, "a value of type Counter comes back as dict"),
     (Receipt(6, None, [OrderedDict()]), "a value of type OrderedDict comes back as dict"),
+    (Blob(b"a"), "a value of type Blob comes back as bytes"),
     (Instant(2026, 1, 1), "a value of type Instant comes back as datetime"),
+    (many(Page(Instant(2026, 1, 1))), "a value of type Instant comes back as datetime"),
     (datetime(2026, 1, 1, tzinfo=timezone(timedelta(hours=1), "CET")), "the time zone CET comes back as UTC.01:00"),
 )
 
@@ -314,6 +445,8 @@ class Changed(Sqlite, unittest.TestCase):
         for value in (Counter("a"), [OrderedDict()], Instant(2026, 1, 1)):
             with self.subTest(value), self.assertRaisesRegex(TypeError, "comes back as"):
                 typed_json.exact.dumps(value)
+        with self.assertWarnsRegex(RuntimeWarning, "only this caller gets the result.*Blob comes back as bytes"):
+            table.run(self.key(), Blob)
 
 
 class Exact(unittest.TestCase):

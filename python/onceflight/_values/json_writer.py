@@ -2,10 +2,14 @@
 
 A *packer* converts the values of one class to what ``json.dumps`` supports. It is chosen at the first such value, and
 lasts for only one call, because the name of a class can be rebound.
+
+A long list whose items have one class gets a single tag, which spares the reader most of its work for each item.
+Dataclasses and models are then written as *columns*, with one list for each field.
 """
 
 from __future__ import annotations
 
+import base64
 import dataclasses
 import json
 import sys
@@ -15,10 +19,11 @@ from enum import Enum
 from functools import partial
 from pathlib import Path
 from subprocess import CompletedProcess
-from typing import Any, Callable, Dict, NamedTuple
+from typing import Any, Callable, Dict, List, NamedTuple, Optional
 from zoneinfo import ZoneInfo
 
-from . import third_party
+from . import attachments, third_party
+from .attachments import Attachment
 from .classes import has_name, stored_name
 from .leaf_formats import FORMATS, Format
 
@@ -27,8 +32,13 @@ SCALARS = frozenset((str, int, float, bool, type(None)))
 """Values of exactly these types have no parts, and JSON keeps their type."""
 _TEXT = frozenset((str,))
 _NATIVE_PATH = type(Path())
+_BYTES_TAGS = {bytes: "!bytes", bytearray: "!bytearray"}
+MIN_TAGGED_LIST = 8
+"""The items of a shorter list keep their own tags."""
 
 Packer = Callable[[Any], Any]
+ListPacker = Callable[[List[Any]], Optional[Dict[str, Any]]]
+"""Packs a list of values of one class under a single tag. Returns None if their attributes differ."""
 
 
 class Written(NamedTuple):
@@ -38,14 +48,37 @@ class Written(NamedTuple):
 
 
 def write(value: Any) -> Written:
-    """Raises ``TypeError`` for a value that would not come back equal."""
+    """Writes the text form. Raises ``TypeError`` for a value that would not come back equal."""
+    return _write(value, lambda content: base64.b64encode(content).decode())
+
+
+def write_for_store(value: Any) -> tuple[bytes, str]:
+    """Like ``write``, but a value that contains bytes gets the binary form."""
+    contents: list[Attachment] = []
+
+    def attach(content: Attachment) -> int:
+        contents.append(content)
+        return len(content)
+
+    text, change = _write(value, attach)
+    data = attachments.join(text.removeprefix(MARK), contents) if contents else text.encode()
+    return data, change
+
+
+def _write(value: Any, pack_bytes: Callable[[Attachment], object]) -> Written:
+    """The packers leave bytes to ``json.dumps``, so that ``pack_bytes`` gets them in the order of the text."""
+
+    def tag_bytes(content: Attachment) -> dict[str, object]:
+        return {_BYTES_TAGS[type(content)]: pack_bytes(content)}
+
     writer = _Writer()
     try:
         packed = writer.pack(value)
     finally:
         writer.clear()  # The packers refer to the writer.
+        writer.list_packers.clear()
     if writer.has_tags:
-        return Written(MARK + json.dumps(packed, check_circular=False), writer.change)
+        return Written(MARK + json.dumps(packed, check_circular=False, default=tag_bytes), writer.change)
     # Plain JSON has no tags, so a key that looks like one needs no escape there.
     return Written(json.dumps(value if writer.has_escapes else packed, check_circular=False), writer.change)
 
@@ -64,6 +97,7 @@ class _Writer(Dict[type, Packer]):
 
     def __init__(self) -> None:
         super().__init__({list: self._pack_list, dict: self._pack_dict})
+        self.list_packers: dict[type, ListPacker] = {}
         self.has_tags = False
         self.has_escapes = False
         self.change = ""
@@ -108,6 +142,8 @@ class _Writer(Dict[type, Packer]):
         ):
             if issubclass(kind, base):
                 return packer if kind is base else partial(self._pack_collection_subclass, base, packer)
+        if issubclass(kind, (bytes, bytearray)):
+            return partial(self._pack_bytes, bytes if issubclass(kind, bytes) else bytearray)
         for tag, form in FORMATS.items():
             if issubclass(kind, form.kind):
                 return self._leaf_packer(kind, tag, form)
@@ -129,22 +165,47 @@ class _Writer(Dict[type, Packer]):
             return lambda value: {"!npscalar": self.pack(third_party.array_state(value))}
         raise TypeError(f"it can't write a value of type {kind.__name__}")
 
-    def _pack_list(self, items: list[Any]) -> list[Any]:
+    def _pack_list(self, items: list[Any], allows_tag: bool = True) -> Any:
+        """Returns a list, or the single tag that replaces it."""
         if SCALARS.issuperset(map(type, items)):
             return items
+        if allows_tag and len(items) >= MIN_TAGGED_LIST and (tagged := self._pack_uniform_list(items)):
+            return tagged
         packed = []
         for item in items:
             packed.append(item if type(item) in SCALARS else self[type(item)](item))
         return packed
 
+    def _pack_uniform_list(self, items: list[Any]) -> dict[str, Any] | None:
+        kind = type(items[0])
+        if len(set(map(type, items))) > 1:
+            return None
+        if kind not in self:
+            self.__missing__(kind)
+        # The columns of a class do not nest. Otherwise a cycle would copy them at every level until the stack is full.
+        packer = self.list_packers.pop(kind, None)
+        if packer is None:
+            return None
+        tagged = packer(items)
+        self.list_packers[kind] = packer
+        return tagged
+
+    def _transpose(self, rows: list[dict[str, Any]]) -> Any:
+        """Packs the rows as one dict of columns. Returns None if they have no keys, or not the same ones."""
+        if not rows[0] or len(set(map(tuple, rows))) > 1:
+            return None
+        columns = map(list, zip(*map(dict.values, rows)))
+        return self._pack_dict(dict(zip(rows[0], columns)))
+
     def _pack_dict(self, members: dict[Any, Any]) -> dict[str, Any]:
         if not _TEXT.issuperset(map(type, members)) or MARK in "".join(members):
-            keys = self._pack_list(list(members))
+            keys = self._pack_list(list(members), allows_tag=False)
             has_text_keys = all(isinstance(key, str) for key in keys)
             if not has_text_keys or any(key.startswith(MARK) for key in keys):
                 self.has_escapes |= has_text_keys
                 self.has_tags |= not has_text_keys
-                return {"!dict": list(zip(keys, self._pack_list(list(members.values()))))}
+                items = self._pack_list(list(members.values()), allows_tag=False)
+                return {"!dict": list(zip(keys, items))}
         packed = members
         for key, item in members.items():
             if type(item) not in SCALARS and (packed_item := self[type(item)](item)) is not item:
@@ -157,6 +218,9 @@ class _Writer(Dict[type, Packer]):
         if isinstance(value, str):
             return self._substitute(value, str.__str__(value))
         return self._substitute(value, int.__int__(value) if isinstance(value, int) else float.__float__(value))
+
+    def _pack_bytes(self, base: type, value: Attachment) -> Any:
+        return value if type(value) is base else self._substitute(value, base(memoryview(value)))
 
     def _pack_numpy_number(self, value: Any) -> Any:
         number = value.item()
@@ -185,6 +249,12 @@ class _Writer(Dict[type, Packer]):
                 raise TypeError(f"it can't write {member!r}, which is no member of its class")
             return {"!enum": [class_name, identifier, member] if is_scalar else [class_name, identifier]}
 
+        def pack_list(items: list[Any]) -> dict[str, Any]:
+            distinct = dict(zip(map(id, items), items))
+            indices = {identity: index for index, identity in enumerate(distinct)}
+            return {"!indexed": [list(map(pack, distinct.values())), [indices[id(item)] for item in items]]}
+
+        self.list_packers[kind] = pack_list
         return pack
 
     def _tuple_packer(self, kind: type) -> Packer:
@@ -204,21 +274,30 @@ class _Writer(Dict[type, Packer]):
                 self._substitute(value, form.unpack(packed))
             if has_zone and value.tzinfo is not None and value.tzinfo is not timezone.utc:
                 self._note_zone(value)
-            return {tag: packed}
+            return packed
 
-        return pack
+        self.list_packers[kind] = lambda values: {"!each": [tag, list(map(pack, values))]}
+        return lambda value: {tag: pack(value)}
 
     def _dataclass_packer(self, kind: type) -> Packer:
         class_name = stored_name(kind)
-        fields = [field.name for field in dataclasses.fields(kind)]
+        fields = tuple(field.name for field in dataclasses.fields(kind))
 
-        def pack(value: Any) -> Any:
+        def state_of(value: Any) -> dict[str, Any]:
+            attributes: dict[str, Any] = getattr(value, "__dict__", {})
+            if tuple(attributes) == fields:
+                return attributes
             state = {name: getattr(value, name) for name in fields}
-            state.update(getattr(value, "__dict__", ()))
+            state.update(attributes)
             state.pop("__orig_class__", None)  # `Page[int](...)` sets this attribute, which is not needed.
-            return {"!dataclass": [class_name, self._pack_dict(state)]}
+            return state
 
-        return pack
+        def pack_columns(values: list[Any]) -> dict[str, Any] | None:
+            columns = self._transpose(list(map(state_of, values)))
+            return None if columns is None else {"!dataclass_columns": [class_name, columns]}
+
+        self.list_packers[kind] = pack_columns
+        return lambda value: {"!dataclass": [class_name, self._pack_dict(state_of(value))]}
 
     def _model_packer(self, kind: Any) -> Packer:
         names = third_party.model_name(kind)
@@ -234,6 +313,17 @@ class _Writer(Dict[type, Packer]):
                     state[part] = self.pack(state[part])
             return {"!pydantic": [names, state]}
 
+        def pack_columns(models: list[Any]) -> dict[str, Any] | None:
+            states = [third_party.model_state(model, fields) for model in models]
+            columns = self._transpose([state["fields"] for state in states])
+            if columns is None:
+                return None
+            parts = {"fields": columns, "set": [state["set"] for state in states]}
+            for part in ("extra", "private"):
+                parts[part] = self._pack_list([state[part] for state in states])
+            return {"!pydantic_columns": [names, parts]}
+
+        self.list_packers[kind] = pack_columns
         return pack
 
     def _substitute(self, value: Any, read: Any) -> Any:

@@ -1,8 +1,7 @@
-"""The tags of ``typed_json`` for the types that contain no other values and need no class of the program."""
+"""The tags of ``typed_json`` for the types that are written as text or numbers, and need no class of the program."""
 
 from __future__ import annotations
 
-import base64
 import ipaddress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -19,10 +18,6 @@ class Format(NamedTuple):
     unpack: Callable[[Any], Any]
 
 
-def _pack_bytes(value: bytes) -> str:
-    return base64.b64encode(value).decode()
-
-
 def _pack_time(value: time) -> str:
     if value.tzinfo is not None and value.utcoffset() is None:
         raise TypeError(f"it can't write a time in {value.tzinfo}, whose offset depends on the day")
@@ -35,10 +30,10 @@ def _pack_datetime(value: datetime) -> str:
 
 
 def _unpack_datetime(text: str) -> datetime:
+    if "[" not in text:
+        return datetime.fromisoformat(text)
     timestamp, _, zone = text.rstrip("]").partition("[")
     read = datetime.fromisoformat(timestamp)
-    if not zone:
-        return read
     # A conversion would move a time that the clocks skip, so it is used only if the zone's rules have changed.
     for fold in (0, 1):
         local = read.replace(tzinfo=ZoneInfo(zone), fold=fold)
@@ -51,8 +46,6 @@ def _unpack_datetime(text: str) -> datetime:
 _IP_CLASSES = [getattr(ipaddress, f"IPv{each}{kind}") for kind in ("Interface", "Address", "Network") for each in "46"]
 
 FORMATS = {
-    "!bytes": Format(bytes, _pack_bytes, base64.b64decode),
-    "!bytearray": Format(bytearray, _pack_bytes, lambda text: bytearray(base64.b64decode(text))),
     "!decimal": Format(Decimal, str, Decimal),
     "!fraction": Format(Fraction, str, Fraction),
     "!complex": Format(complex, str, complex),
