@@ -1,4 +1,4 @@
-"""Tests the programs of docs/stores/messages.md with prefork workers on a private Redis."""
+"""Tests the programs of examples/celery_tasks with prefork workers on a private Redis."""
 
 import os
 import runpy
@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 from recipe_programs import BURST_KEYS, SHORT_LEASE, RecipeTest, free_port, poll
-from recipe_text import block_of, edited
+from recipe_text import edited, example
 
 from stores import LOCKER
 from support import PATIENCE, Thread, python
@@ -76,10 +76,8 @@ class CeleryTasks(RecipeTest):
     def service(self, name="billing", lease=None, changes=None):
         """Installs both programs, and loads them as the application that queues tasks would."""
         replacements = {":6379": f":{self.port}", "RETRY_DELAY = 10": "RETRY_DELAY = 0.5", **(changes or {})}
-        invoices = edited(block_of("stores/messages.md", "python", "# celery_tasks.py") + WORK, replacements)
-        exports = edited(
-            block_of("stores/messages.md", "python", "# celery_exports.py"), {"celery_tasks": f"{name}_tasks"}
-        )
+        invoices = edited(example("celery_tasks/celery_tasks.py") + WORK, replacements)
+        exports = edited(example("celery_tasks/celery_exports.py"), {"celery_tasks": f"{name}_tasks"})
         programs = {
             f"{name}_tasks": self.configured(invoices, name, lease),
             f"{name}_exports": exports + "write_export = work",

@@ -1,4 +1,4 @@
-"""Tests the programs of docs/stores/messages.md with a private NATS JetStream server."""
+"""Tests the programs of docs/stores/messages.md and examples/nats_consumer with a private NATS JetStream server."""
 
 import asyncio
 import json
@@ -7,7 +7,7 @@ import signal
 
 import pytest
 from recipe_programs import BURST_KEYS, SHORT_LEASE, RecipeTest, free_port, poll
-from recipe_text import block_of, edited
+from recipe_text import block_of, edited, example
 
 from support import PATIENCE
 
@@ -135,11 +135,7 @@ class BlockingConsumers(Consumers, RecipeTest):
 class AsyncConsumers(Consumers, RecipeTest):
     def program(self):
         replacements = {"nats://127.0.0.1:4222": self.url, "RETRY_DELAY = 10": "RETRY_DELAY = 0.5"}
-        return (
-            edited(block_of("stores/messages.md", "python", "# nats_consumer.py"), replacements)
-            + ASYNC_HANDLER
-            + QUICK_RECONNECTS
-        )
+        return edited(example("nats_consumer/nats_consumer.py"), replacements) + ASYNC_HANDLER + QUICK_RECONNECTS
 
     def test_consumer_outlasts_a_long_outage_of_the_broker(self):
         self.work.hold("first")

@@ -33,6 +33,19 @@ Exit status:
 /// local store. With one of those flags and without --key, it lists the matching keys. Memcached
 /// cannot list records, so it requires --key. Keys that a proxy wrote with an ONCEFLIGHT_SECRET are
 /// found only with the same secret.
+///
+/// The list of jobs shows the last run of each job with a --key for a week, or for as long as its
+/// result is cached. A job without a key is listed only while it runs, is cached or is lost. A run
+/// may be missing after an outage of the store. In a pipe, the columns are separated by tabs and
+/// have no heading.
+///
+/// A run is "in progress", "completed", "cancelled" or "lost". A completed run has an exit code,
+/// which is 124 after --time-limit and 137 after kill -9. A cancelled run was interrupted by a
+/// signal to onceflight, or its job could not be started. A lost run has no result, because its
+/// leader was lost, or was interrupted with --at-most-once.
+///
+/// With --key, a finished job is found only while its result is cached. Its record names the
+/// leader's host and process ID. The records of tables do not say who leads.
 #[derive(Args)]
 #[command(after_long_help = INSPECT_HELP)]
 pub struct InspectArgs {
@@ -66,7 +79,8 @@ pub struct EvictArgs {
 
 /// Delete expired records
 ///
-/// Stores that are in use do this automatically.
+/// This deletes the records that expired more than 10 seconds ago. Stores that are in use do this
+/// automatically.
 #[derive(Args)]
 pub struct PurgeArgs {
     #[command(flatten)]
