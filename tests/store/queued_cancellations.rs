@@ -39,7 +39,9 @@ fn dropped_table_waits_for_them() {
         };
         let leads: Vec<_> = (0..KEYS).map(lead).collect();
         make_distant();
-        leads.into_iter().for_each(|lead| drop(lead.cancel()));
+        for lead in leads {
+            drop(lead.cancel());
+        }
     });
 }
 
