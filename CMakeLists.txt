@@ -1,5 +1,36 @@
 # Builds the C libraries with Cargo, for FetchContent, add_subdirectory and `cmake --install`.
-# It defines the same targets as find_package(onceflight). See docs/c/install.md.
+# It defines the same targets as find_package(onceflight), which takes a version or a range such as
+# 0.1...<0.3. docs/c/install.md has an example.
+#
+# ONCEFLIGHT_FEATURES       What the library contains. Default: full.
+# ONCEFLIGHT_INSTALL        Whether `cmake --install` installs onceflight too. Default: OFF in a subproject.
+#                           Turn it on if you install a program that links the shared library.
+# ONCEFLIGHT_CARGO_PROFILE  `release`, or `dev` for no optimisation. CMAKE_BUILD_TYPE has no effect.
+# ONCEFLIGHT_CARGO          The path of cargo. Default: the one on PATH.
+# ONCEFLIGHT_RUST_TARGET    The Rust target, such as aarch64-unknown-linux-gnu. Default: the host.
+#
+# Cargo runs only if the sources or these variables have changed, so `sudo make install` needs no Rust
+# toolchain. After a change of the toolchain or of RUSTFLAGS, build with --clean-first.
+#
+# Cross-compiling:
+# - Cargo receives no sysroot, architecture or C flags. Set ONCEFLIGHT_RUST_TARGET to match an option
+#   such as `-A ARM64` or CMAKE_OSX_ARCHITECTURES.
+# - Cargo receives the whole compiler command, such as CC="ccache cc". If its first word is a path with a
+#   space, it receives only the compiler. For MSVC and on a Mac, Cargo finds the compiler itself.
+# - With ONCEFLIGHT_RUST_TARGET, the compiler is also the linker, without its launcher and options.
+# - A build for Linux needs GNU binutils with the target's prefix.
+#
+# Windows:
+# - The build has onceflight.dll, its import library and a static library, and no pkg-config file.
+# - MinGW needs `rustup target add x86_64-pc-windows-gnu`.
+# - There is no rpath. Put the DLL, which is installed in bin, on PATH, or copy it beside your program:
+#
+#     add_custom_command(TARGET server POST_BUILD COMMAND "${CMAKE_COMMAND}" -E copy_if_different
+#       $<TARGET_FILE:onceflight::onceflight> $<TARGET_FILE_DIR:server>)
+#
+# - With MSVC, the static library uses the release C runtime (/MD). Link the DLL if you use another one.
+# - With MinGW, a DLL that contains the static library must mark its own exports, or pass
+#   -Wl,--exclude-libs,ALL. Otherwise the linker exports every symbol of the archive.
 cmake_minimum_required(VERSION 3.16)
 
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS Cargo.toml)

@@ -1,5 +1,8 @@
 // Runs work once per key and shares the result with all callers. Copy this file; Server.cs shows
 // how to use it.
+//
+// A follower blocks its thread, so do not call the binding in async code. If a result is null or
+// too large, only its leader receives it, and the others get an error until the TTL ends.
 using System;
 using System.Runtime.InteropServices;
 using System.Text;

@@ -8,7 +8,10 @@ import java.util.function.Supplier;
 
 /**
  * Runs work once per key and shares the result with all callers. Copy this file; Server.java shows
- * how to use it.
+ * how to use it. It needs JNA.
+ *
+ * <p>A follower blocks its thread, so do not call this class on a virtual thread. If a result is
+ * null or too large, only its leader receives it, and the others get an error until the TTL ends.
  */
 public final class Once {
     /** Bindings for the C functions used below. On a 64-bit system, size_t is a long. */

@@ -1,8 +1,11 @@
 <?php
 // Runs work once per key and shares the result with all callers. Copy this file; server.php shows
-// how to use it.
+// how to use it. Set $header below, and ffi.enable=1.
 //
 // PHP serves concurrent requests in separate processes, so the table must use a shared store.
+//
+// If a result is too large, only its leader receives it, and the other callers get an error until
+// the TTL ends. If a result cannot be converted to a string, the leader gets an error too.
 declare(strict_types=1);
 
 $header = __DIR__ . '/../../include/onceflight-ffi.h'; // or where it was installed

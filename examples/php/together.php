@@ -1,6 +1,9 @@
 <?php
 // Commits your rows and the idempotency key in one transaction on your own PDO connection. Copy
 // this file and once.php.
+//
+// An exception rolls everything back. At isolation levels above READ COMMITTED, Postgres makes
+// followers retry.
 declare(strict_types=1);
 
 require_once __DIR__ . '/once.php';

@@ -1,5 +1,7 @@
 // A service on gRPC's callback API. Concurrent calls for one item share one call to a second
 // service, the catalog.
+//
+// Server::Shutdown waits for that call, even beyond the shutdown's deadline.
 #ifndef PRICE_SERVICE_HPP
 #define PRICE_SERVICE_HPP
 

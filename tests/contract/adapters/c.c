@@ -1,6 +1,6 @@
 // The adapter for C. It executes the driver's commands, which ../README.md describes.
 //
-// C has no `run`, so that command follows the rules for bindings in docs/c/reference.md.
+// C has no `run`, so that command follows the rules for bindings in onceflight.h.
 #include <inttypes.h>
 #include <onceflight.h>
 #include <pthread.h>
