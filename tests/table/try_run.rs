@@ -1,9 +1,10 @@
 //! Blocking work that can fail.
 
+use std::error::Error;
 use std::sync::Arc;
-use std::{io, thread};
+use std::{fmt, io, iter, thread};
 
-use onceflight::{ErrorKind, Role, RunError};
+use onceflight::{ErrorKind, Role, RunError, StdRunError};
 use test_support::polled::{Task, unused, work};
 
 use crate::support::*;
@@ -103,4 +104,61 @@ fn timeout_and_self_deadlock_are_table_errors() {
     let _lead = table.begin("k").lead();
     let timed_out = table.request("k").timeout(SHORT).try_run(|| Ok(1));
     assert_eq!(table_error(timed_out), ErrorKind::Timeout);
+}
+
+type BoxError = Box<dyn Error + Send + Sync>;
+
+#[derive(Debug)]
+struct DownloadFailed(io::Error);
+
+impl DownloadFailed {
+    fn new() -> Self {
+        Self(io::Error::other("connection refused"))
+    }
+}
+
+impl fmt::Display for DownloadFailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("cannot download")
+    }
+}
+
+impl Error for DownloadFailed {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        Some(&self.0)
+    }
+}
+
+/// Returns the messages of an error and of its causes.
+fn report(error: &(dyn Error + 'static)) -> Vec<String> {
+    iter::successors(Some(error), |&error| error.source()).map(ToString::to_string).collect()
+}
+
+#[test]
+fn a_converted_error_keeps_its_causes() {
+    let failed = Table::new().try_run("k", || Err(DownloadFailed::new()));
+    let error = BoxError::from(failed.unwrap_err());
+    assert_eq!(report(&*error), ["cannot download", "connection refused"]);
+    assert!(error.source().unwrap().is::<io::Error>());
+}
+
+#[test]
+fn into_error_keeps_the_causes_of_a_boxed_error() {
+    let failed = Table::new().try_run("k", || Err(BoxError::from(DownloadFailed::new())));
+    let error = BoxError::from(failed.unwrap_err().into_error());
+    assert_eq!(report(&*error), ["cannot download", "connection refused"]);
+    assert!(error.source().unwrap().is::<io::Error>());
+}
+
+#[test]
+fn into_error_keeps_the_kind_of_a_rejection() {
+    let table = Table::new();
+    table.close();
+    let rejected = table.try_run("k", || Ok::<_, BoxError>(7));
+    let error = BoxError::from(rejected.unwrap_err().into_error());
+    let Some(StdRunError::<BoxError>(RunError::Table(rejection))) = error.downcast_ref() else {
+        panic!("expected the table's error: {error}");
+    };
+    assert_eq!(rejection.kind(), ErrorKind::Closed);
+    assert_eq!(report(&*error), [rejection.to_string()]);
 }
