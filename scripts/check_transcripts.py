@@ -154,7 +154,7 @@ def shell_code(step: File | Command) -> str:
 
 def environment_in(work: Path, lib_dir: Path) -> dict[str, str]:
     """Prepares the directory. The caller's variables are not passed on, because they may name a store or a proxy."""
-    for example in ("django_shop", "flask_site", "fastapi_orders", "node"):
+    for example in ("checkout", "django_shop", "flask_site", "fastapi_orders", "node"):
         unwanted = shutil.ignore_patterns("*.db", "*.sqlite3", "charges.txt")
         shutil.copytree(ROOT / "examples" / example, work / "clone" / "examples" / example, ignore=unwanted)
     (work / "bin").mkdir()

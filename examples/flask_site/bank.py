@@ -33,7 +33,7 @@ class Failed(Exception):
     """The provider has responded with 500, and repeats that response for this key.
 
     An SDK may raise one class for this, for a key in use and for a gateway's timeout. Check the status, because only
-    the provider's own 500 means that the call has ended. docs/payments/guide.md shows this for Stripe.
+    the provider's own 500 means that the call has ended. examples/checkout/stripe_bank.py shows this.
     """
 
 

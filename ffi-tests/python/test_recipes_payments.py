@@ -18,7 +18,7 @@ from recipe_programs import (
     outlast_the_lease,
     python_command,
 )
-from recipe_text import block_of, edited
+from recipe_text import block_of, edited, example
 
 from support import PATIENCE
 
@@ -118,7 +118,7 @@ class BlockedPayments(RecipeTest):
     def test_a_refused_connection_after_the_charge_blocks_the_order(self):
         shop = {"__name__": __name__}
         replacements = {"Flask(__name__)": f"Flask(__name__, instance_path={str(self.folder)!r})"}
-        exec(edited(block_of("payments/checkout.md", "python", "# shop.py"), replacements), shop)
+        exec(edited(example("checkout/blocked.py"), replacements), shop)
         # The provider's SDK has lost the response to the charge, and cannot connect for its own retry.
         shop["charge"] = mock.Mock(side_effect=ConnectionRefusedError)
         client = shop["app"].test_client()

@@ -34,16 +34,27 @@ def current_exchange() -> Optional[Exchange]:
 
 
 class IdempotencyMiddleware:
-    """Runs endpoints with ``@once`` once per key.
+    """Runs endpoints with ``@once`` once per key. Other endpoints are not protected.
 
     | Option | Default |
     |-|-|
     | ``db``: an engine or its URL, for endpoints without a session | the database of the endpoint's session |
-    | ``wait``: seconds that a duplicate waits for the running request | see docs/http/idempotency-key.md |
-    | ``keep_for``: seconds for which a response is stored | see docs/http/idempotency-key.md |
+    | ``wait``: the seconds that a duplicate waits for the running request | 10 |
+    | ``keep_for``: the seconds for which a response is stored | 30 days |
     | ``page``: the HTML of a rejection, as a template or a function of a ``Problem`` | a plain page |
     | ``document``: a function that turns the problem document, a dict, into the JSON for API clients | unchanged |
-    | ``secret``, ``aliases``, ``login_pages``, ``ignore_fields``, ``unique_keys``: see docs/http/idempotency-key.md | |
+    | ``ignore_fields``: fields that may change in a retry, such as a card's token | CSRF and CAPTCHA tokens |
+    | ``unique_keys``: declares all client keys random, so that each runs once for all callers | only UUIDs and ULIDs |
+    | ``aliases``: hosts that are one service, and share their keys | each host has its own keys |
+    | ``login_pages``: parts of the paths of all your login pages | ``login``, ``signin``, ``sso`` and similar |
+    | ``secret``: 16 bytes that key the hashes of callers and payloads | a public value |
+
+    Give all processes the same options. A changed ``secret`` hides the stored responses.
+
+    Add this middleware before any ``@app.middleware("http")``, which would otherwise hide failed streams from it. After
+    an unhandled exception, your handlers run, but the client gets onceflight's 500. With ``SessionMiddleware``,
+    responses get ``Vary: Cookie``. A custom ``session_cookie`` is recognised only if that middleware was added to the
+    application that has the route.
     """
 
     def __init__(
