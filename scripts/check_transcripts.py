@@ -54,7 +54,7 @@ ATTEMPTS = 5
 EARLIER_PAGES = {ROOT / "docs/payments/checkout.md": ROOT / "docs/payments/guide.md"}
 
 # ffi-tests/clients/run.py runs these files of the manual, because each needs its own packages and a mock API.
-CLIENT_FILES = {"openai_client.py", "anthropic_client.py", "stripe_client.py", "aiohttp_client.py", "reqwest_client.rs"}
+CLIENT_FILES = {"openai_client.py", "anthropic_client.py", "stripe_client.py"}
 # ffi-tests/python/test_recipes_*.py run these files, because each needs a broker.
 BROKER_FILES = {"celery_tasks.py", "celery_exports.py", "nats_consumer.py"}
 

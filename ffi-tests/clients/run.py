@@ -46,11 +46,11 @@ def install(package, wheel, folder):
 
 def build_reqwest_recipe(folder):
     (folder / "src").mkdir()
-    (folder / "src/main.rs").write_text(manual.program("reqwest_client.rs"))
+    (folder / "src/main.rs").write_text(manual.example("reqwest_client.rs"))
     (folder / "Cargo.toml").write_text('[workspace]\n\n[package]\nname = "recipe"\nedition = "2024"\n')
     commands = [
         ["add", "onceflight", "--path", ROOT],
-        *(command.split() for command in re.findall(r"`cargo\s(add\s[^`]+)`", manual.TEXT)),
+        *(command.split() for command in re.findall(r"`cargo\s(add\s[^`]+)`", manual.example("README.md"))),
         ["add", "reqwest", "--no-default-features"],  # The mock needs no TLS, which takes minutes to compile.
         ["build", "--target-dir", TARGET, "--config", "profile.dev.debug=false"],
     ]
@@ -74,7 +74,7 @@ def check(package, wheel, folder):
     if package == "reqwest":
         check_recipe([build_reqwest_recipe(folder)], folder)
     elif package == "aiohttp":
-        check_recipe([install(package, wheel, folder), "-c", manual.program("aiohttp_client.py")], folder)
+        check_recipe([install(package, wheel, folder), "-c", manual.example("aiohttp_client.py")], folder)
     else:
         command = [install(package, wheel, folder), ROOT / "ffi-tests/clients/sdks.py", *SDK_TESTS[package]]
         subprocess.run(command, env=ENVIRONMENT | {"HOME": str(folder)}, check=True, timeout=SDK_TIMEOUT)

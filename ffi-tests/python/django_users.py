@@ -13,7 +13,7 @@ from wsgiref.util import setup_testing_defaults
 import django
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from recipe_text import block_of
+from recipe_text import example
 
 import support  # noqa: F401 # This puts the package on the path.
 
@@ -126,12 +126,12 @@ def pay_behind_password(wsgi_principal, asgi_principal, sessions):
 
 
 def check_site_wide_password(sessions):
-    """Checks that users behind one password read only their own responses, and runs the guide's principals."""
+    """Checks that users behind one password read only their own responses, and runs the example principals."""
     responses = pay_behind_password(wsgi.django_user, asgi.django_user, sessions)
     assert responses == ["ada paid 7", "ada paid 7 again", "carried-out", "carried-out"] * 2, responses
 
     remedy = {}
-    exec(block_of("http/wsgi-asgi.md", "python", "# principals.py"), remedy)
+    exec(example("django_principals.py"), remedy)
     responses = pay_behind_password(remedy["wsgi_session_user"], remedy["asgi_session_user"], [*sessions, "stranger"])
     expected = ["ada paid 7", "ada paid 7 again", "bob paid 7", "AnonymousUser paid 7", "carried-out"]
     assert responses == expected * 2, responses

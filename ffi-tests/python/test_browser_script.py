@@ -1,4 +1,4 @@
-"""Tests the manual's JavaScript for forms in a real browser. `make nightly` runs this file."""
+"""Tests examples/form_key.js in a real browser. `make nightly` runs this file."""
 
 import threading
 import unittest
@@ -6,11 +6,9 @@ import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import chromium
-from recipe_text import block_of
+from recipe_text import example
 
-from support import ROOT
-
-SCRIPT = block_of(ROOT / "docs/http/idempotency-key.md", "js")
+SCRIPT = example("form_key.js")
 # WordPress forms have a field that shadows `form.action`.
 FIELDS = '<input type="hidden" name="action" value="order"><button>Pay</button>'
 

@@ -1,8 +1,8 @@
-"""Runs an application's tests with the fixture in docs/http/clients.md#test-code-that-uses-a-client."""
+"""Runs an application's tests with the fixture in examples/http_clients/README.md."""
 
 import sys
 
-from recipe_text import block_of
+from recipe_text import EXAMPLES, block_of
 
 from support import python
 
@@ -50,7 +50,7 @@ def test_stream_that_is_left_open(responses, event):
 
 def test_each_test_receives_the_response_of_its_own_mock(tmp_path):
     for name in "shop.py", "conftest.py", "test_payments.py":
-        (tmp_path / name).write_text(block_of("http/clients.md", "python", f"# {name}\n"))
+        (tmp_path / name).write_text(block_of(EXAMPLES / "http_clients/README.md", "python", f"# {name}\n"))
     (tmp_path / "test_shop.py").write_text(TESTS)
     process = python("-m", "pytest", "--disable-plugin-autoload", program=sys.executable, cwd=tmp_path)
     output, errors = process.communicate()

@@ -138,9 +138,7 @@ fn a_leader_takes_its_own_response_while_it_searches_an_earlier_one() {
 /// Two joined visitors search each page, which arrives byte by byte, with and without gzip.
 #[test]
 fn documented_script_is_shared_unless_it_contains_a_key() {
-    let manual = include_str!("../../docs/http/idempotency-key.md");
-    let mut blocks = manual.split("```");
-    let script = blocks.find(|it| it.contains("form.onsubmit")).unwrap().replace('\n', "\r\n\t");
+    let script = include_str!("../../examples/form_key.js").replace('\n', "\r\n\t");
     let pages = [
         (script.clone(), true),
         (script.replace(": orderKey,", ": \"4f2c\","), false),

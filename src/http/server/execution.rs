@@ -33,7 +33,8 @@ use crate::idempotency::{Checkpoints, Lead, LeadIn};
 /// # fn pack(key: &str) -> Vec<u8> { key.into() }
 /// ```
 ///
-/// Clones can be sent to other threads.
+/// A crash can come just before a checkpoint, so also send each system a key that is derived from
+/// [`key`](Self::key). Clones can be sent to other threads.
 #[derive(Clone, Debug)]
 pub struct Execution {
     /// The client's key, without quotes. Pass it, or a key derived from it, to other systems.

@@ -38,6 +38,12 @@ impl Idempotency {
     /// Begin the transaction just for this call, because the transaction keeps its locks while the
     /// request waits for an earlier request with the same key. A request that has no key and needs
     /// none also runs in the transaction.
+    ///
+    /// A rollback leaves no effect, so a request is executed again after a 500 or a crash. A
+    /// verified user's new UUID takes two more writes than with `handle`.
+    ///
+    /// **Don't serve one route with both methods.** If two users send the same UUID, concurrent
+    /// duplicates of the second user's request could then both be executed.
     pub fn handle_in<B: AsRef<[u8]>, T: Transaction>(
         &self,
         request: Request<B>,

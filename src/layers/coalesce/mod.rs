@@ -121,6 +121,13 @@ use writes::Write;
 /// separately. If the page has an encoding other than gzip, one request is repeated with gzip, and
 /// later requests for the URL use gzip too.
 ///
+/// A response is not shared if it sets a cookie, has `Cache-Control: private`, `no-store` or
+/// `no-cache`, or is an event stream. All waiting requests are then forwarded at once.
+///
+/// Responses are shared between client addresses, so check addresses outside this layer. If no
+/// header identifies the caller, compare the user with [`Identity::add`], or one user could receive
+/// another's response.
+///
 /// Clones of the layer and all their services coalesce with each other, even across runtimes.
 ///
 /// **Put this layer outside your session layer**, so that it sees `Set-Cookie`. Otherwise two new
@@ -180,6 +187,10 @@ impl CoalesceLayer {
         identity: Identity,
         /// Sets how long a complete response is cached. It is never cached beyond its own freshness
         /// lifetime (RFC 9111).
+        ///
+        /// A write invalidates the cached responses. For one with `max-age`, only related writes do
+        /// so: a write to `/cart/items` invalidates that path, `/cart`, and the writer's own
+        /// responses, but not `/`.
         window: Duration,
         /// Sets when a warning reports that requests wait for a response that hasn't started. The
         /// time counts from the first request that waited, even if that request has left. Raise it
@@ -222,7 +233,8 @@ impl CoalesceLayer {
     /// recover. A page that is slower than eight periods needs a longer period.
     ///
     /// A [coalesced write](Identity::coalesce) is forwarded only after it has itself waited for one
-    /// period. It is then executed a second time.
+    /// period. It is then executed a second time, so limit such writes with a timeout in the inner
+    /// service. A slow GET that has effects can be executed again too.
     ///
     /// After an unshareable failure, one request is forwarded and the others wait for it. If the
     /// failures continue for the length of this timeout, each waiting request is forwarded
