@@ -12,7 +12,8 @@ A Rust example can use only onceflight and the crates that its page names, in `c
 scripts/check_transcripts.py runs the `console` blocks, and the files that they use: blocks whose first line is a
 comment with only a file name, such as `# shop.py`.
 
-Tests cite the manual as docs/PAGE.md#HEADING, and each such heading must exist.
+Comments, messages and tests cite the manual as docs/PAGE.md or docs/PAGE.md#HEADING. Each such page and heading must
+exist.
 
 DIR (target/release) must contain libonceflight.so and libonceflight.rlib. --links needs no build.
 """
@@ -40,13 +41,15 @@ PAGES = [
     *sorted((ROOT / "docs").rglob("*.md")),
 ]
 SUMMARY = ROOT / "docs" / "SUMMARY.md"
+GENERATED_PAGE = ROOT / "docs" / "commands.md"  # build_site.py adds this page to the site.
 PYTHON = ROOT / "target" / "tools" / "bin" / "python"  # has the libraries that examples import
 
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(f"{BLOCK.pattern}|`[^`\n]*`", BLOCK.flags)
 LINK = re.compile(r'\]\(([^)\s]+)(?: "[^"]*")?\)')
 PATH = re.compile(r"\b(?:src|tests|ffi-tests|docs|examples|python/onceflight)/[\w./-]+\.(?:rs|py|md|sh|sql|lua|txt)\b")
-CITATION = re.compile(r"\b(docs/[\w./-]+\.md)#([\w-]+)")
+# A slash before the path would make it a part of a URL. Capitals mark a placeholder, such as docs/PAGE.md.
+CITATION = re.compile(r"(?<![\w/])(?P<page>docs/[a-z/-]+\.md)(?:#(?P<heading>[\w-]+))?")
 FILE_NAME = re.compile(r"(?://|#|/\*) (\w[\w/-]*\.\w+)(?: \*/)?\n")
 # The command is either a line of a code block, or inline code, which may be wrapped.
 CARGO_ADD = re.compile(r"^cargo add .*|(?<=`)cargo\s+add\s[^`]*", re.MULTILINE)
@@ -232,15 +235,20 @@ def missing_files() -> Iterator[str]:
                 yield f"{place(source, text, found.start())}: there is no {found[0]}"
 
 
-def broken_citations() -> Iterator[str]:
-    """A test that expects a deliberate difference links to the section that documents it."""
-    lists = [ROOT / "tests/http/conformance/differences.py", ROOT / "ffi-tests/python/django_races/differences.py"]
-    for source in [*lists, ROOT / "tests/access/expected.md", *ROOT.glob("tests/contract/scenarios/*.txt")]:
-        text = source.read_text(encoding="utf-8")
-        for found in CITATION.finditer(text):
-            page = ROOT / found[1]
-            if not page.exists() or found[2] not in anchors(page):
-                yield f"{place(source, text, found.start())}: {found[0]} leads nowhere"
+def tracked_files() -> list[Path]:
+    listed = subprocess.run(["git", "ls-files", "-z"], capture_output=True, text=True, check=True, cwd=ROOT).stdout
+    return [ROOT / name for name in listed.split("\0") if (ROOT / name).is_file()]
+
+
+def broken_citations(source: Path, text: str) -> Iterator[str]:
+    """Comments, messages and tests send their reader to pages and headings, which a rewrite can remove."""
+    text = text.replace("\\-", "-")  # The man page escapes its hyphens.
+    for found in CITATION.finditer(text):
+        page = ROOT / found["page"]
+        if page == GENERATED_PAGE:
+            continue
+        if not page.exists() or (found["heading"] and found["heading"] not in anchors(page)):
+            yield f"{place(source, text, found.start())}: {found[0]} leads nowhere"
 
 
 def main() -> int:
@@ -255,7 +263,9 @@ def main() -> int:
 
     linking_pages = pages if options.pages else sorted({*PAGES, *filter(Path.exists, site_pages())})
     faults = [link for page in linking_pages for link in broken_links(page)]
-    faults += [*unlisted_pages(), *missing_files(), *broken_citations()]
+    faults += [*unlisted_pages(), *missing_files()]
+    for source in tracked_files():
+        faults += broken_citations(source, source.read_text(encoding="utf-8", errors="replace"))
     if options.links:
         print("\n".join(faults) or "no broken links")
         return 1 if faults else 0
