@@ -24,6 +24,10 @@ pub(super) struct IdentityArgs {
     /// They are shared despite no-store or no-cache, and regardless of PHPSESSID and consent
     /// cookies. A response that is private, sets a cookie or contains an idempotency key is never
     /// shared. Repeatable.
+    ///
+    /// Never name a page that shows who is logged in. Naming a page also lets its first burst be
+    /// coalesced between addresses without --coalesce. On these paths, JSON is searched for
+    /// idempotency keys too.
     #[arg(long, value_name = "PATHS", value_parser = values::paths)]
     pub public: Vec<String>,
     /// Coalesce these methods between all addresses, such as get,head
@@ -44,6 +48,8 @@ pub(super) struct IdentityArgs {
     /// Applies if the response has Cache-Control: public or matches --public. Headers that
     /// browsers and gateways add, such as User-Agent, Referer, Traceparent and X-Request-Id, are
     /// already ignored unless Vary names them.
+    ///
+    /// A trace or request ID is ignored on all pages. No flag overrides Vary.
     #[arg(long, value_name = "NAME", value_parser = values::ignorable_header)]
     ignore_header: Vec<HeaderName>,
     /// Never coalesce GETs that differ in this header (repeatable)

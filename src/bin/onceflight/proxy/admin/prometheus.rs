@@ -24,7 +24,7 @@ impl Page {
         let statuses = statuses.filter(|(_, count)| *count > 0);
         self.family("responses_total", "Responses, by status.", "status", statuses)?;
         if let Some(keys) = undecided {
-            let help = "Keys whose outcome is unknown and that need an operator's decision.";
+            let help = "Blocked keys that need an operator's decision, counted up to 1,000.";
             self.single("undecided_keys", help, keys)?;
         }
         let problems = metrics.problems.lock().clone();
