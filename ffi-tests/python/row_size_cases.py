@@ -46,7 +46,7 @@ class Rows(Limits):
             self.assertEqual(table.stats().completed, 30)
 
     def test_default_limit_caches_rows_whose_columns_fit(self):
-        with mock.patch("onceflight._objects.MAX_COMPLETED_BYTES", LIMIT), Table(completed_ttl=3600) as table:
+        with mock.patch("onceflight._table.byte_limit.MAX_COMPLETED_BYTES", LIMIT), Table(completed_ttl=3600) as table:
             for kind in (Product, Price):
                 rows = table.run(kind.__name__, lambda: [kind(id=number) for number in range(1500)])
                 self.assertIs(table.run(kind.__name__, self.fail), rows)

@@ -61,7 +61,7 @@ class Limits(unittest.TestCase):
             retained = tracemalloc.get_traced_memory()[0] + outside() - before
             tracemalloc.stop()
             self.assertAlmostEqual(retained / LIMIT, 1, delta=0.2)
-        self.assertEqual((table._objects.bytes, table._objects._blocks), (0, {}))
+        self.assertEqual((table._objects.limit.block_bytes, table._objects.limit._users), (0, {}))
 
 
 class Objects(Limits):
@@ -97,7 +97,7 @@ class Objects(Limits):
                 self.assertAlmostEqual(table.stats().completed_bytes / len(batch), 1, delta=0.01)
                 table.run(key, self.fail)
                 table.forget(key)
-            self.assertEqual(table._objects.bytes, 0)
+            self.assertEqual(table._objects.limit.block_bytes, 0)
 
     def test_a_result_above_the_limit_is_logged_and_drops_no_other(self):
         with Table(completed_ttl=3600, max_completed_bytes=LIMIT) as table:

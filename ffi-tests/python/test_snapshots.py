@@ -374,9 +374,9 @@ class Limits(unittest.TestCase):
         load = dedupe(table)(lambda parts: None)
         content = bytes(10_000)
         load(parts=[content])
-        before = table._objects.bytes
+        before = table.stats().completed_bytes
         load(parts=[content])
-        self.assertGreater(table._objects.bytes - before, len(content))
+        self.assertGreater(table.stats().completed_bytes - before, len(content))
 
 
 if __name__ == "__main__":

@@ -16,7 +16,7 @@ from onceflight import Table, _native
 
 assert "ONCEFLIGHT_LIBRARY" not in os.environ
 package = os.path.dirname(onceflight.__file__)
-assert _native._path.startswith(package), _native._path
+assert _native.PATH.startswith(package), _native.PATH
 assert os.path.exists(os.path.join(package, "py.typed"))
 assert importlib.metadata.metadata("onceflight")["License"] == "MIT OR Apache-2.0"
 for folder in "_client", "_http", "_once/sqlalchemy", "_once/starlette":

@@ -8,7 +8,7 @@ with Table(completed_ttl=0.5) as table:
 
 from . import no_result as no_result
 from ._native import Key
-from ._native import VERSION as _VERSION
+from ._library import VERSION as _VERSION
 from ._native import lib as _lib
 from ._operators import Record
 from ._records import Unreadable

@@ -59,18 +59,15 @@ mutate stranded-post-is-resent \
     _client/shared.py 's/(def on_loop_closed.*?)self\.end\(\)/$1self._pass_on()/s'
 
 # The table and its followers
-mutate infinite-ttl-evicts-the-newest-result \
-    test_cache.py::Eviction::test_full_table_keeps_exactly_its_newest_results \
-    _objects.py 's/ttl if ttl < CENTURY else CENTURY/ttl/'
 mutate following-thread-gets-the-raw-value \
     'test_followers.py::test_a_follower_gets_the_exception[asyncio-plain-run]' \
-    _table/run.py 's/return shared\.take\(\)/return shared.value/'
+    _table/run.py 's/return take\(objects\.kept\[handle\]\)/return objects.kept[handle]/'
 mutate follower-validates-a-shared-result \
     test_followers.py::test_valid_does_not_apply_to_a_shared_result \
-    _table/run.py 's/\(not replayed or is_valid\(found, valid\)\)/is_valid(found, valid)/'
+    _table/run.py 's/if not response\.replayed or is_valid/if is_valid/'
 mutate invalid-stale-result-is-served \
     test_stale.py::Memory::test_invalid_outdated_result_is_never_returned \
-    _table/run.py 's/return \[found\] if is_valid\(found, valid\) else \[\]/return [found]/'
+    _table/run.py 's/return \[found\] if is_valid\(found, self\.valid\) else \[\]/return [found]/'
 mutate promoted-task-loses-its-ttl \
     'test_followers.py::test_a_follower_takes_over_with_its_own_ttl[asyncio-plain-aio.run]' \
     aio.py 's/step\.request\.timeout_ms, step\.request\.ttl_ms/step.request.timeout_ms, DEFAULT/'
@@ -80,9 +77,9 @@ mutate promoted-task-loses-its-keywords \
 mutate async-run-ignores-the-fingerprint \
     test_followers.py::test_a_task_with_another_fingerprint_is_rejected \
     aio.py 's/ or fingerprint is not None//'
-mutate async-begin-gets-only-an-id \
+mutate async-begin-gets-only-the-object \
     test_followers.py::test_async_begin_gets_the_response_of_a_run \
-    _table/event_pump.py 's/ and follower\.step\.accepts_id//'
+    _table/event_pump.py 's/ and follower\.step\.accepts_object//'
 mutate unreadable-result-repeats-at-most-once \
     test_unshareable_results.py::ChangedClasses::test_at_most_once_repeats_nothing \
     _table/stored.py 's/0 if table\._holds else MAX_DROPS/MAX_DROPS/'

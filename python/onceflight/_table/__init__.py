@@ -3,7 +3,7 @@
 Each call passes a ``Grant`` to the native ``begin``. The grant is a reusable object that receives and owns the
 resulting lead or response. If another caller leads, a thread waits in ``thread_waits``, and a task in ``event_pump`` or
 ``trio``. ``begin`` then returns the lead or the response. In ``run``, a leader also calls the function and settles with
-its result. In memory, the library stores only the lead's ID, and ``_objects`` holds the result under that ID. A store
+its result. In memory, the library stores only a handle, and ``_objects`` holds the result under that handle. A store
 receives the bytes that ``_records`` writes. ``over_store`` lists the outcome for each caller.
 
 | a grant's ``state`` | it owns | dropping it |

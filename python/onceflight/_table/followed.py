@@ -5,7 +5,7 @@ with the first follower, and starts again after each item of a stream. Consecuti
 expire count as one from the second expiry on, because work that always outlasts its lease would otherwise never be
 logged.
 
-A lead of this process has its ``FollowedLead`` at the end of its ``Leader`` list, where the first follower appends it.
+A lead of this process has its ``FollowedLead`` in its ``Leader``, where the first follower puts it.
 A lead without followers therefore costs nothing. A lead of another process cannot be identified without a store call,
 so ``RemoteLeads`` infers from this process's waits whether a key still has the same one.
 """
@@ -15,8 +15,7 @@ from __future__ import annotations
 import threading
 from time import monotonic
 
-from ..outcome import Grant, Leader
-from .leader_fields import FOLLOWED
+from .leader import Leader
 
 REPEATED_EXPIRIES = 2
 """The number of consecutive expired leases after which the waits for their leads add up."""
@@ -76,25 +75,20 @@ class FollowedLead:
 
 
 def followed_lead(leader: Leader) -> FollowedLead:
-    if len(leader) == FOLLOWED:
-        leader.append(FollowedLead())  # If two threads append, both use the first entry.
-    lead: FollowedLead = leader[FOLLOWED]
+    # If two threads get here at once, ``setdefault`` gives both the same object.
+    lead: FollowedLead = leader.followed or vars(leader).setdefault("followed", FollowedLead())
     return lead
 
 
-def inherit_waits(grant: Grant, replaced: Leader) -> None:
-    """Handles a new leader that has found another leader of its key, which has not settled.
-
-    That leader's lease has expired, unless this is a first attempt, which follows a ``forget``.
-    """
-    if grant.leader is not None and len(replaced) > FOLLOWED and grant.attempt() > 1:
-        followed_lead(grant.leader).succeed(replaced[FOLLOWED])
+def inherit_waits(leader: Leader, expired: FollowedLead) -> None:
+    """Lets a new leader continue the record of one whose lease has expired."""
+    followed_lead(leader).succeed(expired)
 
 
 def note_item(leader: Leader | None) -> None:
     """Records that the leader's stream has produced an item. The clock is read only if the lead has been followed."""
-    if leader is not None and len(leader) > FOLLOWED:
-        leader[FOLLOWED].note_item()
+    if leader is not None and leader.followed is not None:
+        leader.followed.note_item()
 
 
 class RemoteLeads:

@@ -11,9 +11,8 @@ from functools import partial
 from types import CodeType
 
 from .._values.names import printable
-from ..outcome import Leader
 from .followed import FollowedLead, RemoteLeads
-from .leader_fields import OFFSET, SINCE, SOURCE, TASK, THREAD
+from .leader import Leader
 
 logger = logging.getLogger("onceflight")
 
@@ -36,13 +35,13 @@ class LongWaits:
 
     def log(self, name: bytes, leader: Leader | None, lead: FollowedLead, summary: str, is_lock: bool) -> None:
         """Logs once per lead. ``summary`` says who has waited, and for how long."""
-        is_spawned_by_leader = leader is not None and (name, leader[SINCE]) in started_by.get()
+        is_spawned_by_leader = leader is not None and (name, leader.since) in started_by.get()
         if not lead.claim_log(is_spawned_by_leader):
             return
         if leader is not None:
             detail = f"is led {describe_leader(leader)}"
             # This happens in a notebook when a cell begins a key, fails, and is run again.
-            if not leader[THREAD] and getattr(leader[SOURCE], "co_name", None) == "<module>":
+            if not leader.thread and getattr(leader.source, "co_name", None) == "<module>":
                 detail += ". A variable may still have that lead: abandon it, or begin by `with table.begin(...)`"
         elif self._is_durable:
             detail = "another process leads"
@@ -62,16 +61,16 @@ def describe_key(name: bytes) -> str:
 
 def describe_leader(leader: Leader) -> str:
     """Describes the leader: its thread or task, its start time and its source line."""
-    thread, task, source = leader[THREAD], leader[TASK], leader[SOURCE]
+    thread, task, source = leader.thread, leader.task, leader.source
     parts = []
     if task is not None:
         parts.append(f"by the task {task.get_name()!r}")
     elif thread:
         names = [each.name for each in threading.enumerate() if each.ident == thread]
         parts.append(f"by the thread {names[0] if names else thread!r}")
-    parts.append(time.strftime("since %H:%M:%S", time.localtime(time.time() - time.monotonic() + leader[SINCE])))
+    parts.append(time.strftime("since %H:%M:%S", time.localtime(time.time() - time.monotonic() + leader.since)))
     code = getattr(source.func if isinstance(source, partial) else source, "__code__", source)
     if isinstance(code, CodeType):
-        lines = [line for start, line in dis.findlinestarts(code) if start <= leader[OFFSET] and line is not None]
+        lines = [line for start, line in dis.findlinestarts(code) if start <= leader.offset and line is not None]
         parts.append(f"from {code.co_filename}:{lines[-1] if lines else code.co_firstlineno}")
     return ", ".join(parts)

@@ -9,13 +9,13 @@ from __future__ import annotations
 from .._common import loop_cleanup
 from .._common.loop_cleanup import is_stranded
 from .._native import Core
-from ..outcome import STARTED, Grant, Leader
-from .leader_fields import LEAD_ID, TASK
+from ..outcome import STARTED, Grant
+from .leader import Leader
 
 
 def release_if_stranded(core: Core, leader: Leader | None) -> bool:
     """Calls ``release_stranded`` if this leader is stranded, and returns whether it is."""
-    if leader is None or not is_stranded(leader[TASK]):
+    if leader is None or not is_stranded(leader.task):
         return False
     release_stranded(core)
     return True
@@ -24,12 +24,12 @@ def release_if_stranded(core: Core, leader: Leader | None) -> bool:
 def release_stranded(core: Core) -> None:
     loop_cleanup.run()  # Each stranded follower would otherwise be offered an abandoned lead.
     for name, leader in core.leading.copy().items():
-        if is_stranded(leader[TASK]):
+        if is_stranded(leader.task):
             # The task's own grant becomes stale, as when its lease ends.
             grant = Grant(core)
             grant.name = name
             grant.leader = leader
-            grant.event.lead = leader[LEAD_ID]
+            grant.event.lead = leader.lead_id
             grant.state = STARTED
             release(grant)
 
