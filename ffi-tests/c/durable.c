@@ -400,6 +400,68 @@ static void ttl_of_zero_shares_and_retains_nothing(void)
     onceflight_table_free(table);
 }
 
+/* Returns a request whose response is stale as soon as it is stored. */
+static onceflight_request always_stale(const char *key)
+{
+    onceflight_request request = request_for(key);
+    request.timeout_ms = 0;
+    request.stale_for_ms = request.renew_before_ms = HOUR_MS;
+    request.flags = ONCEFLIGHT_BACK_OFF;
+    return request;
+}
+
+static int request_replays(const onceflight_table *table, onceflight_request request, int32_t status, const char *body)
+{
+    onceflight_lead lead = 0;
+    onceflight_response *response = NULL;
+    int32_t outcome = onceflight_begin_request(table, &request, &lead, &response);
+    int holds = outcome == ONCEFLIGHT_REPLAYED && response_is(response, status, body);
+    onceflight_response_free(response);
+    return holds;
+}
+
+static void failure_is_cached_but_never_stale(void)
+{
+    onceflight_table *table = opened();
+    const char *key = new_key();
+    onceflight_request request = always_stale(key);
+    onceflight_response *stale = NULL;
+    onceflight_lead lead = lead_for_request(table, request);
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete_for(table, lead, ONCEFLIGHT_STATUS_FAILED, BYTES("down"), HOUR_MS));
+    CHECK(request_replays(table, request, ONCEFLIGHT_STATUS_FAILED, "down"));
+    EXPECT(ONCEFLIGHT_OK, onceflight_forget(table, (const uint8_t *)key, strlen(key)));
+
+    lead = lead_for_request(table, request);
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete_for(table, lead, ONCEFLIGHT_STATUS_FAILED, BYTES("down"), 1));
+    while (onceflight_begin_request(table, &request, &lead, &stale) == ONCEFLIGHT_REPLAYED)
+        onceflight_response_free(stale);
+    EXPECT(ONCEFLIGHT_OK, onceflight_stale(table, lead, &stale));
+    CHECK(lead != 0 && stale == NULL);
+    onceflight_table_free(table);
+}
+
+static void failure_yields_to_the_stale_response(void)
+{
+    onceflight_table *table = opened();
+    onceflight_request request = always_stale(new_key());
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead_for_request(table, request), 200, BYTES("old")));
+    EXPECT(ONCEFLIGHT_OK,
+           onceflight_complete_for(table, lead_for_request(table, request), ONCEFLIGHT_STATUS_FAILED, BYTES("down"), HOUR_MS));
+    CHECK(request_replays(table, request, 200, "old"));
+    onceflight_table_free(table);
+}
+
+static void replacement_with_a_failure_removes_the_stale_response(void)
+{
+    onceflight_table *table = opened();
+    onceflight_request request = always_stale(new_key());
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead_for_request(table, request), 200, BYTES("old")));
+    EXPECT(ONCEFLIGHT_OK, onceflight_replace(table, &request, 0, ONCEFLIGHT_STATUS_FAILED, BYTES("down")));
+    request.flags = ONCEFLIGHT_NO_REFRESH;
+    CHECK(request_replays(table, request, ONCEFLIGHT_STATUS_FAILED, "down"));
+    onceflight_table_free(table);
+}
+
 static void forget_drops_a_response(void)
 {
     onceflight_table *table = opened();
@@ -639,6 +701,9 @@ int main(int argc, char **argv)
     RUN(oversized_response_leaves_lead_unsettled);
     RUN(response_is_replayed_for_its_ttl_and_no_longer);
     RUN(ttl_of_zero_shares_and_retains_nothing);
+    RUN(failure_is_cached_but_never_stale);
+    RUN(failure_yields_to_the_stale_response);
+    RUN(replacement_with_a_failure_removes_the_stale_response);
     RUN(forget_drops_a_response);
     RUN(exceeded_limits_return_errors);
     RUN(waiting_for_own_lead_is_rejected);

@@ -55,6 +55,22 @@ void first_result_reaches_callbacks_and_threads()
     CHECK(flight.call().reply() == "replayed first");
 }
 
+void error_ttl_caches_an_exception_and_serves_the_stale_result()
+{
+    const Table table = open_table(Options().renew_before(1h).stale_for(1h));
+    const Dispatcher dispatcher;
+    for (const bool has_stale : {false, true}) {
+        Request request(new_key());
+        request.error_ttl = [](const std::exception &) { return 1h; };
+        if (has_stale)
+            (void)table.run(request, [] { return "old"; });
+        Call<> leader(dispatcher, table, request);
+        leader.promise().set_exception(std::make_exception_ptr(Error(ONCEFLIGHT_E_TIMEOUT, "down")));
+        CHECK(leader.reply() == (has_stale ? "replayed old" : "ONCEFLIGHT_E_TIMEOUT"));
+        CHECK(Call<>(dispatcher, table, request).reply() == (has_stale ? "replayed old" : "WorkFailed"));
+    }
+}
+
 void exception_from_the_work_is_shared()
 {
     const Table table = open_table();
@@ -382,6 +398,7 @@ int main(int argc, char **argv)
     }
     RUN(first_result_reaches_callbacks_and_threads);
     RUN(exception_from_the_work_is_shared);
+    RUN(error_ttl_caches_an_exception_and_serves_the_stale_result);
     RUN(failure_is_shared_if_its_message_exceeds_the_limit);
     RUN(null_exception_is_reported);
     RUN(destroyed_promise_abandons_the_lead);

@@ -124,7 +124,7 @@ void python_not_kept_record_is_not_recomputed()
     const auto table = opened();
     const auto key = new_key();
     table.begin(key).lead().complete(
-        0x6661696c, R"({"note": "00", "kind": "onceflight.errors.NotKept", "text": "it can't be written as JSON"})");
+        ONCEFLIGHT_STATUS_FAILED, R"({"note": "00", "kind": "onceflight.errors.NotKept", "text": "it can't be written as JSON"})");
     EXPECT(ONCEFLIGHT_E_NOT_KEPT, thrown([&] { (void)table.run(key, [] { return "again"; }); }));
 }
 
@@ -162,6 +162,69 @@ void successor_has_the_checkpoint()
     CHECK(details.attempt == 2 && details.fence > fence && details.checkpoint.body() == "half done");
     second.lead().complete(0, "done");
     EXPECT(ONCEFLIGHT_E_STALE, thrown([&] { second.lead().complete(0, "again"); }));
+}
+
+/// Returns a request that caches each `std::range_error`.
+Request caching_range_errors()
+{
+    Request request(new_key());
+    request.error_ttl = [](const std::exception &error) { return dynamic_cast<const std::range_error *>(&error) ? 1h : 0h; };
+    return request;
+}
+
+/// Runs work that throws `Thrown`, and describes what the caller receives.
+template <typename Thrown>
+std::string fail_with(const Table &table, const Request &request, const char *text)
+{
+    try {
+        return table.run(request, [&]() -> std::string { throw Thrown(text); }).body();
+    } catch (const WorkFailed &error) {
+        return std::string("cached ") + error.what();
+    } catch (const Thrown &error) {
+        return std::string("own ") + error.what();
+    }
+}
+
+void error_ttl_caches_only_the_named_exceptions()
+{
+    const auto table = opened();
+    const auto request = caching_range_errors();
+    CHECK(fail_with<std::logic_error>(table, request, "first") == "own first");
+    CHECK(fail_with<std::range_error>(table, request, "second") == "own second");
+    CHECK(fail_with<std::range_error>(table, request, "third") == "cached second");
+    CHECK(!in_memory() || !table.get(request.key));
+    table.forget(request.key);
+    CHECK(table.run(request, [] { return "up"; }).role() == Role::led);
+}
+
+void error_ttl_serves_the_stale_result()
+{
+    const auto table = Table::open(url, Options().completed_ttl(1h).renew_before(1h).stale_for(1h));
+    const auto request = caching_range_errors();
+    (void)table.run(request, [] { return "old"; });
+    CHECK(fail_with<std::range_error>(table, request, "down") == "old");
+    CHECK(table.run(request, [] { return "new"; }).body() == "old");
+}
+
+void error_ttl_keeps_a_checkpoint()
+{
+    const auto table = opened();
+    const auto request = caching_range_errors();
+    const auto work = [](Lead &lead) {
+        lead.checkpoint("packed");
+        throw Error(ONCEFLIGHT_E_STORE, "down");
+    };
+    auto caching_all = request;
+    caching_all.error_ttl = [](const std::exception &) { return 1h; };
+    EXPECT(ONCEFLIGHT_E_STORE, thrown([&] { table.run(caching_all, work); }));
+    CHECK(table.begin(request).lead().details().checkpoint.body() == "packed");
+}
+
+void at_most_once_rejects_error_ttl()
+{
+    const Table table(Options().completed_ttl(1h).at_most_once());
+    EXPECT(ONCEFLIGHT_E_INVALID, thrown([&] { (void)table.run(caching_range_errors(), [] { return "bytes"; }); }));
+    EXPECT(ONCEFLIGHT_E_INVALID, thrown([&] { (void)table.run(caching_range_errors(), [] { return 7; }); }));
 }
 
 void leader_receives_its_own_exception()
@@ -312,6 +375,10 @@ int main(int argc, char **argv)
     RUN(successor_reads_last_failure);
     RUN(successor_has_the_checkpoint);
     RUN(leader_receives_its_own_exception);
+    RUN(error_ttl_caches_only_the_named_exceptions);
+    RUN(error_ttl_serves_the_stale_result);
+    RUN(error_ttl_keeps_a_checkpoint);
+    RUN(at_most_once_rejects_error_ttl);
     RUN(queue_delivers_events);
     RUN(hung_run_is_logged_once_and_replaced_only_after_a_lease);
     const auto sqlite = url.rfind("sqlite:", 0) == 0;

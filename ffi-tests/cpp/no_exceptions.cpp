@@ -68,6 +68,16 @@ void strings_are_converted_and_forgotten()
     CHECK(table.forget_if("token", *token) && !table.get("token").value());
 }
 
+void error_ttl_caches_the_named_errors()
+{
+    const Table table;
+    Request request("number");
+    request.error_ttl = [](const std::exception &error) { return std::string_view(error.what()) == "unavailable" ? 1h : 0h; };
+    EXPECT(404, code(table.run(request, []() -> Expected<int> { return Error(404, "missing"); })));
+    EXPECT(503, code(table.run(request, []() -> Expected<int> { return Error(503, "unavailable"); })));
+    EXPECT(ONCEFLIGHT_E_UNKNOWN, code(table.run(request, [] { return 7; })));
+}
+
 void failed_early_refresh_returns_the_valid_result()
 {
     const Table table(Options().completed_ttl(1h).renew_before(1h));
@@ -138,6 +148,7 @@ int main()
     RUN(cache_calls_return_their_errors);
     RUN(strings_are_converted_and_forgotten);
     RUN(failed_early_refresh_returns_the_valid_result);
+    RUN(error_ttl_caches_the_named_errors);
     RUN(invalid_option_fails_table_creation);
     RUN(leads_and_queues_return_their_errors);
     RUN(sessions_return_their_errors);

@@ -1,17 +1,17 @@
 //! `run_async_scoped` for the store-backed table. The leader awaits its work itself. A follower
 //! polls the key's shared work as in `run.rs`, because its leader may have called `run_async`.
 
-use std::any::TypeId;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::StoreBegin;
 use super::run::{begin_polling_work, run_work};
 use super::store::TableHandle;
 use crate::error::{Error, RunError};
 use crate::idempotency::internal::{ClaimRequest, WorkOfKey};
-use crate::idempotency::{IdempotencyTable, Request};
+use crate::idempotency::{FallibleRequest, IdempotencyTable, Request};
 use crate::store::Response;
 use crate::table::internal::{Refresh, Share};
 use crate::table::{Outcome, Role};
@@ -97,21 +97,36 @@ impl Request<'_, '_> {
         W: Future<Output = Result<Response, E>>,
         E: Display + Send + Sync + 'static,
     {
+        FallibleRequest::uncached(self).try_run_async_scoped(work)
+    }
+}
+
+impl<F> FallibleRequest<'_, '_, F> {
+    /// See [`IdempotencyTable::try_run_async_scoped`].
+    pub fn try_run_async_scoped<W, E>(
+        self,
+        work: W,
+    ) -> impl Future<Output = Result<Outcome<Response>, RunError<E>>> + use<F, W, E>
+    where
+        F: FnOnce(&E) -> Option<Duration>,
+        W: Future<Output = Result<Response, E>>,
+        E: Display + Send + Sync + 'static,
+    {
         // Each nested future below reserves space for its own copy of the work, which may be large.
         let work = Box::pin(work);
-        let table = TableHandle::new(self.shared());
-        let request = self.claim_request();
+        let table = TableHandle::new(self.request.shared());
+        let request = self.claim_request::<E>();
+        let ttl_of = self.ttl_of;
         async move {
             let shared = &table.0;
-            let error_type = Some(TypeId::of::<E>());
-            let request = ClaimRequest { refresh: Refresh::BackOff, error_type, ..request? };
+            let request = ClaimRequest { refresh: Refresh::BackOff, ..request? };
             let key_work = WorkOfKey::new(Arc::clone(shared), &request)?;
             let share = Share::new(key_work.work(), request.timeout)?;
             let (value, role) = match begin_polling_work(shared, request, &share).await? {
                 StoreBegin::Lead(lead) => {
                     // This caller no longer waits for the shared work, and must not keep it alive.
                     drop(share);
-                    run_work(lead, work).await?
+                    run_work(lead, work, ttl_of).await?
                 }
                 StoreBegin::Shared(response) => (response, Role::Shared),
                 StoreBegin::Replayed(response) => {

@@ -13,6 +13,17 @@ use super::table::{onceflight_lead, onceflight_table, table_ref, with_backend};
 use crate::response::Response;
 use crate::table::internal::Settle;
 
+/// The status of a *failure*: a response whose bytes describe why the work has failed. It is the
+/// same in every language. To cache a failure, pass this status and a TTL to
+/// onceflight_complete_for.
+///
+/// Callers receive a failure like any response, so they must check its status. It neither becomes
+/// nor replaces the stale response, and a caller that accepts a stale response receives that one
+/// instead. The leader can get it from onceflight_stale before it completes. In memory, a failed
+/// refresh delays only the callers that have ONCEFLIGHT_BACK_OFF.
+pub const ONCEFLIGHT_STATUS_FAILED: i32 = 0x6661_696c;
+const _: () = assert!(ONCEFLIGHT_STATUS_FAILED == Response::FAILED);
+
 /// Settles a lead with a response. The followers receive it, and it is cached for the TTL.
 ///
 /// The bytes are copied. The meaning of `status` is up to the program.
@@ -42,7 +53,7 @@ pub unsafe extern "C" fn onceflight_complete(
 }
 
 /// Like onceflight_complete, with a TTL for this response. With a TTL of 0, the followers receive
-/// the response, but it is not cached.
+/// the response, but it is not cached. To cache a failure, see ONCEFLIGHT_STATUS_FAILED.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete_for(
     table: *const onceflight_table,

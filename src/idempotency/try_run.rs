@@ -1,8 +1,9 @@
-//! `try_run` over a store, and the cache operations that only in-memory tables support.
+//! `try_run` over a store with its `error_ttl`, and the cache operations that only in-memory tables support.
 
 use std::any::TypeId;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::claim_request::ClaimRequest;
 use super::group::work_error::to_run_error;
@@ -17,8 +18,9 @@ impl IdempotencyTable {
     ///
     /// If `work` returns an error, the error is shared with the callers of `try_run` and
     /// [`try_run_async`](Self::try_run_async) that were waiting in this process. They receive it in
-    /// an [`Arc`], so `E` need not be `Clone`. The error is never cached, and a
-    /// [stale](super::Builder::stale_for) response stays in place. With
+    /// an [`Arc`], so `E` need not be `Clone`. The error is cached only with
+    /// [`error_ttl`](Request::error_ttl), and a [stale](super::Builder::stale_for) response stays
+    /// in place. With
     /// [`renew_before`](super::Builder::renew_before) and no `stale_for`, the caller receives the
     /// old response instead of the error, as long as that response is valid.
     ///
@@ -41,7 +43,7 @@ impl IdempotencyTable {
     ///
     /// # Errors
     /// [`RunError::Work`] if the work failed, and [`RunError::Table`] for the errors of
-    /// [`Request::begin`].
+    /// [`Request::begin`] and for [`WorkFailed`](ErrorKind::WorkFailed).
     pub fn try_run<E: Display + Send + Sync + 'static>(
         &self,
         key: impl AsRef<[u8]>,
@@ -77,21 +79,81 @@ fn in_memory_only(operation: &str, alternative: &str) -> Error {
     Error::new(ErrorKind::Unsupported, detail)
 }
 
-impl Request<'_, '_> {
+impl<'t, 'r> Request<'t, 'r> {
     /// Runs fallible work with this request's options. See [`IdempotencyTable::try_run`].
     pub fn try_run<E: Display + Send + Sync + 'static>(
         self,
         work: impl FnOnce() -> Result<Response, E>,
     ) -> Result<Outcome<Response>, RunError<E>> {
-        let request = self.for_run();
-        let error_type = Some(TypeId::of::<E>());
-        let claim_request = ClaimRequest { error_type, ..request.claim_request()? };
-        let (value, role) = match request.begin_as(claim_request).map_err(to_run_error)? {
+        FallibleRequest::uncached(self).try_run(work)
+    }
+
+    /// Caches each error of the work for the duration that `ttl_of` returns, so that a failing
+    /// upstream is not called again and again. Set the other options first.
+    ///
+    /// Until that duration has passed or the key is forgotten, no process runs the key's work. The
+    /// leader and all other callers get the [stale](Self::stale_for) response if there is one.
+    /// Otherwise the leader gets its error, and the others get
+    /// [`WorkFailed`](ErrorKind::WorkFailed) with the error's text.
+    ///
+    /// An error is handled as without this option if `ttl_of` returns `None` or zero, or if the key
+    /// has a checkpoint. A panic and a dropped future are never cached. With `at_most_once`, the
+    /// request fails with [`Invalid`](ErrorKind::Invalid).
+    ///
+    /// ```
+    /// use onceflight::store::MemoryStore;
+    /// use onceflight::{ErrorKind, IdempotencyTable, RunError};
+    /// use std::{io, sync::Arc, time::Duration};
+    ///
+    /// let table = IdempotencyTable::over(Arc::new(MemoryStore::new()))?;
+    /// let ttl_of = |error: &io::Error| {
+    ///     (error.kind() == io::ErrorKind::ConnectionRefused).then_some(Duration::from_secs(60))
+    /// };
+    /// let fetch = || Err(io::ErrorKind::ConnectionRefused.into());
+    /// let price = || table.request("tea").error_ttl(ttl_of).try_run(fetch);
+    /// assert!(matches!(price(), Err(RunError::Work(_))));
+    /// assert!(matches!(price(), Err(RunError::Table(error)) if error.kind() == ErrorKind::WorkFailed));
+    /// # Ok::<(), onceflight::Error>(())
+    /// ```
+    pub fn error_ttl<E, F>(self, ttl_of: F) -> FallibleRequest<'t, 'r, F>
+    where
+        F: FnOnce(&E) -> Option<Duration>,
+    {
+        FallibleRequest { request: self, ttl_of: Some(ttl_of) }
+    }
+}
+
+/// A [`Request`] that caches errors of its work. See [`Request::error_ttl`].
+#[must_use = "a request does nothing until it runs"]
+pub struct FallibleRequest<'t, 'r, F> {
+    pub(crate) request: Request<'t, 'r>,
+    pub(crate) ttl_of: Option<F>,
+}
+
+impl<'t, 'r, E> FallibleRequest<'t, 'r, fn(&E) -> Option<Duration>> {
+    pub(crate) fn uncached(request: Request<'t, 'r>) -> Self {
+        Self { request, ttl_of: None }
+    }
+}
+
+impl<F> FallibleRequest<'_, '_, F> {
+    /// See [`IdempotencyTable::try_run`].
+    pub fn try_run<E: Display + Send + Sync + 'static>(
+        mut self,
+        work: impl FnOnce() -> Result<Response, E>,
+    ) -> Result<Outcome<Response>, RunError<E>>
+    where
+        F: FnOnce(&E) -> Option<Duration>,
+    {
+        self.request = self.request.for_run();
+        let begun = self.request.begin_as(self.claim_request::<E>()?).map_err(to_run_error)?;
+        let (value, role) = match begun.reject_failure()? {
             Begin::Lead(lead) => match work() {
                 Ok(response) => (response.clone(), publish(lead, response)),
                 Err(error) => {
                     let _ = lead.set_failure(&format!("{error:#}"));
-                    (lead.fail(Arc::new(error))?, Role::Replayed)
+                    let ttl = self.ttl_of.and_then(|ttl_of| ttl_of(&error));
+                    (lead.fail(Arc::new(error), ttl)?, Role::Replayed)
                 }
             },
             Begin::Shared(response) => (response, Role::Shared),
@@ -99,5 +161,21 @@ impl Request<'_, '_> {
             Begin::Bypass => (work().map_err(RunError::from_work)?, Role::Bypassed),
         };
         Ok(Outcome { value, role })
+    }
+
+    /// Returns the validated request for work that fails with an `E`.
+    pub(crate) fn claim_request<E: 'static>(&self) -> Result<ClaimRequest, Error> {
+        let request = self.request.claim_request()?;
+        if self.ttl_of.is_some() && request.at_most_once {
+            let detail = "error_ttl repeats failed work, which at_most_once forbids; use a separate table for results whose failures are cached";
+            return Err(Error::new(ErrorKind::Invalid, detail));
+        }
+        Ok(ClaimRequest { error_type: Some(TypeId::of::<E>()), ..request })
+    }
+}
+
+impl<F> fmt::Debug for FallibleRequest<'_, '_, F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FallibleRequest").field("request", &self.request).finish_non_exhaustive()
     }
 }

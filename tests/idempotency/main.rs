@@ -10,6 +10,7 @@ mod batches;
 mod busy_keys;
 #[cfg(all(feature = "capi", feature = "sqlite"))]
 mod c_abi;
+mod cached_failures;
 mod cancel;
 mod checkpoints;
 mod close;

@@ -82,7 +82,7 @@ fn refresh_that_succeeds_with_a_zero_ttl_causes_no_backoff() {
 #[test]
 fn failure_response_with_a_zero_ttl_causes_a_backoff() {
     let (one, _) = with_stale_keys(1);
-    let failure = || Response::new(i32::from_be_bytes(*b"fail"), b"");
+    let failure = || Response::new(Response::FAILED, b"");
     let call = || one.request("0").ttl(Duration::ZERO).run(failure).unwrap();
     wait_until("a call that backs off", || call() == old());
 }

@@ -10,6 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::error::{Error, ErrorKind, RunError};
+use crate::store::Response;
 
 #[derive(Debug)]
 struct WorkError(Arc<dyn Any + Send + Sync>);
@@ -30,6 +31,15 @@ pub(crate) fn to_run_error<E: Send + Sync + 'static>(error: Error) -> RunError<E
         Some(work_error) => RunError::Work(work_error),
         None => RunError::Table(error),
     }
+}
+
+/// Returns the error that `run` reports if another caller's response is a failure.
+pub(crate) fn check_failure(response: &Response) -> Result<(), Error> {
+    if !response.is_failure() {
+        return Ok(());
+    }
+    let text = String::from_utf8_lossy(response.data());
+    Err(Error::new(ErrorKind::WorkFailed, format!("the work of another call has failed: {text}")))
 }
 
 fn unwrap(error: &Error) -> Option<&Arc<dyn Any + Send + Sync>> {
