@@ -14,6 +14,8 @@ import cloudpickle
 
 from onceflight import Table, dedupe
 
+from support import python
+
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples" / "dashboard"))
 PATIENCE = 60
 
@@ -53,6 +55,20 @@ class Examples(unittest.TestCase):
 
             self.assertEqual(pickle.loads(cloudpickle.dumps(report))("May"), report("May"))
             pickle.loads(pickle.dumps(table)).close()
+
+    def test_decorated_functions_run_in_a_new_process(self):
+        """The function is sent with its globals, which include built-in functions of the library."""
+        program = """if True:
+            import pickle, sys
+            for report in pickle.loads(bytes.fromhex(sys.argv[1])):
+                print(report("May"))
+        """
+        with Table(f"sqlite:{self.folder()}/once.db", completed_ttl=3600) as table:
+            keys = (None, lambda day: day)
+            functions = [dedupe(table, key=key, scope="report")(lambda day: os.urandom(8).hex()) for key in keys]
+            expected = "".join(report("May") + "\n" for report in functions)
+            with python("-c", program, cloudpickle.dumps(functions).hex(), program=sys.executable) as process:
+                self.assertEqual(process.communicate(timeout=PATIENCE), (expected, ""))
 
 
 if __name__ == "__main__":
