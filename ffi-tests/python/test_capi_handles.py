@@ -77,6 +77,12 @@ def test_follower_gets_the_handle_of_a_failure(cache, settle):
     assert released(cache) == [7]
 
 
+def test_handle_of_a_failure_is_cached_with_its_status(cache):
+    assert api.complete_failure_handle(cache, begin(cache, b"k").lead, 7, 0, PATIENCE * 1000) == OK
+    assert (fresh(cache, b"k"), released(cache)) == (7, [])
+    assert begin(cache, b"k").status == int.from_bytes(b"fail", "big")
+
+
 def test_binding_can_make_room(cache):
     assert api.replace_handle(cache, byref(request(b"k")), 7, 4000) == OK
     assert 5000 < api.available_bytes(cache) < 6000
