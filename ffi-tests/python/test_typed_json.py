@@ -358,6 +358,14 @@ class Stored(Sqlite, unittest.TestCase):
             with self.subTest(damaged), self.assertRaises(Unreadable):
                 table.run(key, self.fail)
 
+    def test_leader_gets_a_copy_of_its_floats_without_parsing_them(self):
+        table = self.table()
+        embedding = [0.1, -0.0, 5e-324, float("inf")]
+        with mock.patch.object(typed_json, "loads", self.fail):
+            read = table.run("k", lambda: embedding)
+        self.assertIsNot(read, embedding)
+        self.assertEqual(repr(read), repr(table.run("k", self.fail)))
+
     def test_large_values_round_trip(self):
         table = self.table()
         for number, value in enumerate([os.urandom(200_000), "ü" * 200_000, ("x" * 200_000,)]):
