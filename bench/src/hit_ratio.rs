@@ -14,7 +14,7 @@ use crate::replay::TTL;
 use crate::report::{Report, Table};
 use crate::rounds::{self, Sample};
 
-// docs/benchmarks/rust.md states these parameters.
+// docs/benchmarks.md states these parameters.
 const KEYS: usize = 100_000;
 const EXPONENT: f64 = 0.99;
 /// The capacities for a trace, in percent of its distinct keys.

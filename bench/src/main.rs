@@ -6,6 +6,7 @@ mod calls;
 mod contestant;
 mod cycle;
 mod delay;
+mod equal_terms;
 mod eviction;
 mod executor;
 mod full_table;
