@@ -26,7 +26,7 @@ trap 'rm -rf "$venv"' EXIT
 (($#)) || set -- aio annotations cache copies dedupe default_key durations event_log event_pump fast_arguments fast_path \
     followers foreground_generators generators locks nothing_happened process refresh refresh_arguments run run_many \
     sessions settling sizes snapshots sqlite_wal stale store store_aio table typed_json unshareable_results waits weigher \
-    closed_loops closed_tables collection handles builtins
+    closed_loops closed_tables collection error_ttl handles builtins
 status=0
 for name in "$@"; do
     "$venv/bin/pytest" -q "ffi-tests/python/test_$name.py" || status=1

@@ -20,7 +20,7 @@ if [[ ! ${PYTEST:-} ]]; then
 fi
 
 tests=(test_{table,run,dedupe,cache,aio,fast_path,fast_arguments,snapshots,refresh,key_vectors}.py)
-tests+=(test_{followers,sizes,weigher,collection,closed_loops,closed_tables,handles,builtins}.py)
+tests+=(test_{followers,sizes,weigher,collection,closed_loops,closed_tables,error_ttl,handles,builtins}.py)
 [[ ${3:-} != --core ]] || tests+=(--core core_library.py)
 
 # The other steps of a suite share its database servers.

@@ -22,7 +22,7 @@ PORTABLE = """
     flask_transaction_cases records_cases test_aio test_asgi test_cache test_capi test_capi_batches test_capi_cache
     test_capi_http test_capi_http_classify test_capi_misuse test_capi_queue test_capi_replace test_capi_sessions
     test_capi_settling test_capi_sql_steps test_capi_without_structs test_closed_tables test_copies test_dedupe
-    test_default_key test_durations test_event_log test_fast_arguments test_fast_path test_followers
+    test_default_key test_durations test_error_ttl test_event_log test_fast_arguments test_fast_path test_followers
     test_foreground_generators test_generators test_http_options test_keys test_locks test_memory_limit
     test_nothing_happened test_once test_open_transaction test_pages test_platform_parts test_process test_refresh
     test_refresh_arguments test_run test_run_many test_sessions test_settling test_sizes test_snapshots

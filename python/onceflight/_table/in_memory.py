@@ -10,6 +10,7 @@ from .._builtins import complete_handle
 from .._native import DEFAULT, Request, quick
 from .._objects import PLAIN, Objects, Outcome, shareable
 from ..outcome import ASKED, Grant, Response
+from .error_ttl import failure_ttl_ms
 from .over_store import with_value
 from .protocol import CALL, NotCalled, Raised, Steps
 from .result_ttl import result_ttl_ms
@@ -32,6 +33,9 @@ def lead_in_memory(caller: Caller, grant: Grant) -> Steps:
     if type(reply[0]) is Raised:
         if caller.refresh is not None:
             caller.refresh.note_failure(grant, caller.request)
+        if ttl_ms := failure_ttl_ms(caller.request, grant, reply[0].error):
+            objects.cache_failure(grant, reply[0].error, ttl_ms)
+            return
         # A refresh does not bind its key to a fingerprint, and must not count as a lost attempt.
         share_error(objects, grant, reply[0], caller.table._holds, None if caller.renews else caller.request)
     elif caller.renews and caller.table._is_cached(caller.name) and not objects.can_keep(caller.name, reply[0]):
