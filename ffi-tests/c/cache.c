@@ -197,17 +197,13 @@ static void popular_response_survives_a_scan(void)
     onceflight_options_free(options);
 }
 
-static void store_rejects_size_limits(void)
+static void store_rejects_max_completed(void)
 {
-    const setter limits[] = {onceflight_options_set_max_completed, onceflight_options_set_max_completed_bytes};
-    size_t index;
-    for (index = 0; index < sizeof limits / sizeof limits[0]; index++) {
-        onceflight_options *options = onceflight_options_new();
-        onceflight_table *table;
-        EXPECT(ONCEFLIGHT_OK, limits[index](options, 1000));
-        EXPECT(ONCEFLIGHT_E_INVALID, onceflight_table_open("sqlite:unused.db", options, &table));
-        onceflight_options_free(options);
-    }
+    onceflight_options *options = onceflight_options_new();
+    onceflight_table *table;
+    EXPECT(ONCEFLIGHT_OK, onceflight_options_set_max_completed(options, 1000));
+    EXPECT(ONCEFLIGHT_E_INVALID, onceflight_table_open("sqlite:unused.db", options, &table));
+    onceflight_options_free(options);
 }
 
 /* Completes a lead with this TTL in its request, and returns the number of warnings about a TTL. */
@@ -257,7 +253,7 @@ int main(void)
 #endif
     RUN(only_an_early_refresh_has_a_fallback);
     RUN(popular_response_survives_a_scan);
-    RUN(store_rejects_size_limits);
+    RUN(store_rejects_max_completed);
     RUN(cache_warns_once_unless_a_ttl_is_set);
     return check_done("cache");
 }

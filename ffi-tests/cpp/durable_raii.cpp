@@ -360,6 +360,19 @@ void hung_run_is_logged_once_and_replaced_only_after_a_lease()
     });
 }
 
+void only_sqlite_has_a_size_limit()
+{
+    const auto open = [](const std::string &store) { return Table::open(store, Options().max_completed_bytes(1 << 20)); };
+    if (url.rfind("sqlite:", 0) != 0) {
+        EXPECT(ONCEFLIGHT_E_INVALID, thrown([&] { (void)open(url); }));
+        return;
+    }
+    const auto tiles = open(url + ".tiles");
+    for (int number = 0; number < 20; ++number)
+        CHECK(tiles.run(new_key(), [] { return std::string(100000, 'x'); }).body().size() == 100000);
+    CHECK(tiles.stats().evictions >= 10);
+}
+
 } // namespace
 
 int main(int argc, char **argv)
@@ -381,6 +394,8 @@ int main(int argc, char **argv)
     RUN(at_most_once_rejects_error_ttl);
     RUN(queue_delivers_events);
     RUN(hung_run_is_logged_once_and_replaced_only_after_a_lease);
+    if (!in_memory())
+        RUN(only_sqlite_has_a_size_limit);
     const auto sqlite = url.rfind("sqlite:", 0) == 0;
 #ifdef _WIN32
     SKIP(leader_gets_result_when_store_write_fails);

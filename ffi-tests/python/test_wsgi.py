@@ -132,9 +132,8 @@ class Requests(Case):
         self.assertEqual(self.ask(self.idempotency(app), "GET", key=None, **environ).body, b"gzip")
 
     def test_store_rejects_the_limits_of_memory(self):
-        for name in "max_completed", "max_completed_bytes":
-            with self.assertRaisesRegex(onceflight.InvalidArgument, f"{name} applies only"):
-                Idempotency(App(), self.url, **{name: 1000})
+        with self.assertRaisesRegex(onceflight.InvalidArgument, "max_completed applies only"):
+            Idempotency(App(), self.url, max_completed=1000)
 
     def test_stored_records_keep_their_names(self):
         """What deployments have stored is found by these bytes."""

@@ -57,5 +57,6 @@ mod stalled_disk;
 mod superseded;
 mod suspend;
 mod transactions;
+mod volume;
 mod wall_clock;
 mod worker;

@@ -66,6 +66,32 @@ fn response_survives_a_crash() {
 }
 
 #[test]
+fn full_file_rejects_new_keys() {
+    let state = temp_dir();
+    let chosen = format!("sqlite:{}", state.path().join("chosen.db").display());
+    for flags in [&[][..], &["--store", &chosen, "--take-over"]] {
+        let backend =
+            Backend::start(|nth, _| text(StatusCode::OK, nth.to_string().repeat(100_000)));
+        let proxy = start(state.path(), &backend.url, &[&["--max-kept", "300000"], flags].concat());
+        let export = |key: usize| pay(&proxy.url("/exports"), &key.to_string(), "tea");
+        let replies: Vec<_> = (0..4).map(export).collect();
+        assert_eq!(
+            replies.iter().map(|reply| reply.status).collect::<Vec<_>>(),
+            [200, 200, 200, 503]
+        );
+        assert_eq!(problem(&replies[3]), "overloaded");
+        let document = String::from_utf8_lossy(&replies[3].body);
+        assert!(
+            document.contains("store is full") && document.contains("--max-kept"),
+            "{document}"
+        );
+        proxy.wait_for(|line| line.contains("was rejected") && line.contains("--max-kept"));
+        assert_eq!(export(0).body, replies[0].body);
+        assert_eq!(backend.seen(), 3);
+    }
+}
+
+#[test]
 fn restarted_proxy_still_issues_client_ids() {
     let state = temp_dir();
     let shop = shop("tea");

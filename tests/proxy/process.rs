@@ -180,12 +180,8 @@ fn a_wrong_command_line_is_explained() {
         (&["proxy", "--lease", "0s"], "--lease must be longer than 0"),
         (&["proxy", "--store", "nowhere:"], "there is no store for this URL"),
         (
-            &["proxy", "--store", "sqlite:unused.db", "--max-kept", "1000"],
-            "--max-kept applies only",
-        ),
-        (
-            &["proxy", "--backend", "unix:/site", "--max-kept", "1000"],
-            "--max-kept applies only to --store memory:",
+            &["proxy", "--store", "redis://127.0.0.1:1", "--max-kept", "1000"],
+            "--max-kept applies only to SQLite and to --store memory:",
         ),
         (&["proxy", "--max-connections", "0"], "--max-connections must be at least 1"),
         (&["proxy", "--max-body-memory", "1000"], "--max-body-memory must be at least twice"),

@@ -139,6 +139,8 @@ mod sqlite_clock;
 mod sqlite_contention;
 #[cfg(feature = "sqlite")]
 mod sqlite_file;
+#[cfg(feature = "sqlite")]
+mod sqlite_limit;
 #[cfg(all(feature = "sqlite", unix))]
 mod sqlite_processes;
 #[cfg(feature = "sqlite")]

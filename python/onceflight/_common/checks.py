@@ -69,10 +69,14 @@ def flag(name: str, value: Any) -> bool:
     return bool(value)
 
 
-def no_memory_limits(max_completed: Any, max_completed_bytes: Any, weigher: Any) -> None:
+def no_memory_limits(url: str, max_completed: Any, max_completed_bytes: Any, weigher: Any) -> None:
     """Rejects the limits that a store would ignore."""
-    limits = {"max_completed": max_completed, "max_completed_bytes": max_completed_bytes, "weigher": weigher}
-    for name, value in limits.items():
+    if max_completed_bytes is not None and not url.startswith("sqlite:"):
+        raise InvalidArgument(
+            "max_completed_bytes applies only to in-memory tables and to SQLite; remove the option, and limit the size "
+            "of this store with completed_ttl"
+        )
+    for name, value in {"max_completed": max_completed, "weigher": weigher}.items():
         if value is not None:
             raise InvalidArgument(
                 f"{name} applies only to in-memory tables; remove the option, and limit the size of a store with "

@@ -9,5 +9,6 @@ pub(super) mod listener;
 pub(super) mod record;
 pub(crate) mod request;
 pub(super) mod settle;
+pub(crate) mod size_limit;
 pub(super) mod store;
 pub(super) mod transaction;

@@ -12,9 +12,11 @@ use std::error::Error as StdError;
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use http::HeaderValue;
 use onceflight::idempotency::Builder;
+use onceflight::store::SqliteStore;
 use onceflight::{Error, Fingerprint, IdempotencyTable};
 use rusqlite::{Connection, OpenFlags};
 
@@ -38,6 +40,7 @@ pub fn name(backend: &str, host: Option<&HeaderValue>) -> String {
 pub fn open(
     backend: &str,
     host: Option<&HeaderValue>,
+    max_bytes: usize,
     table: Builder,
 ) -> Result<(IdempotencyTable, String), Error> {
     let own_name = name(backend, host);
@@ -49,7 +52,7 @@ pub fn open(
             Error::store(format!("the keys in {} cannot be copied: {error}", common.display()))
         })?;
     }
-    let table = table.open_late(&url)?;
+    let table = table.over(Arc::new(SqliteStore::open(&url)?.bounded(max_bytes)))?;
     if host.is_none()
         && let Err(error) = connect(&common).and_then(|file| file.execute(END_COMMON_RECORDS, []))
     {

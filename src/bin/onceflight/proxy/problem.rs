@@ -16,11 +16,17 @@ use crate::server::Reply;
 pub const REMEDY: &str = "`onceflight evict` releases a key, unless it is in memory. With --take-over, the proxy \
      executes such requests again";
 
+/// The library's name for the size limit of a SQLite file.
+const SIZE_LIMIT: &str = "max_completed_bytes";
+
 /// Describes the limit that rejected a request. A table always attaches an error to its rejections,
 /// so a rejection without an error comes from the memory budget.
 pub fn limit(error: Option<&Error>) -> String {
     match error {
-        Some(error) => error.to_string().replace("max_in_flight", "--max-in-flight"),
+        Some(error) => error
+            .to_string()
+            .replace("max_in_flight", "--max-in-flight")
+            .replace(SIZE_LIMIT, "--max-kept"),
         None => "the bodies in flight have reached --max-body-memory".into(),
     }
 }
@@ -124,7 +130,7 @@ pub fn for_operator(response: &mut Response<Reply>, store: &dyn Any) {
         return;
     }
     let (title, detail) = match problem {
-        Problem::Overloaded if store.downcast_ref().is_some_and(MemoryStore::is_full) => (
+        Problem::Overloaded if is_store_full(store, response.extensions().get()) => (
             "The key store is full",
             "This request wasn't executed: the stored responses have reached --max-kept. An \
              earlier one with the key may have been. Send it again later, with the same key."
@@ -161,4 +167,9 @@ pub fn for_operator(response: &mut Response<Reply>, store: &dyn Any) {
     };
     let document = document(problem.status(), problem.name(), title, &detail);
     replace_body(response, HeaderValue::from_static(DOCUMENT), document);
+}
+
+fn is_store_full(store: &dyn Any, rejection: Option<&Error>) -> bool {
+    store.downcast_ref().is_some_and(MemoryStore::is_full)
+        || rejection.is_some_and(|error| error.to_string().contains(SIZE_LIMIT))
 }
