@@ -1,4 +1,4 @@
-"""Builds and runs the benchmarks, and regenerates the benchmark pages and the README's figures.
+"""Builds and runs the benchmarks, and regenerates the benchmark page and the README's figures.
 
 Run `python3 -m bench` in the repository's root. Without a step, it runs build, measure and page in that order.
 """
@@ -6,12 +6,12 @@ Run `python3 -m bench` in the repository's root. Without a step, it runs build, 
 from __future__ import annotations
 
 import argparse
-import subprocess
 import sys
 from pathlib import Path
 
+from bench.page import generate
 from bench.suite import build, parts
-from bench.suite.workspace import ROOT, Workspace
+from bench.suite.workspace import Workspace
 
 
 def main() -> int:
@@ -34,14 +34,13 @@ def main() -> int:
     workspace = Workspace(options.quick, options.traces)
     if options.step in (None, "build"):
         build.run(workspace, options.parts, options.lib_dir)
-    if not workspace.python.exists() or (options.step == "measure" and not workspace.manifest.exists()):
+    if options.step == "measure" and not (workspace.python.exists() and workspace.manifest.exists()):
         parser.error(f"nothing is built; run `{workspace.command('build')}` first")
     succeeded = True
     if options.step in (None, "measure"):
         succeeded &= parts.measure(workspace, options.parts)
     if options.step in (None, "page"):
-        command = [workspace.python, "-m", "bench.page", *workspace.flags]
-        succeeded &= subprocess.run([str(word) for word in command], cwd=ROOT, check=False).returncode == 0
+        succeeded &= generate.write_pages(workspace)
     return 0 if succeeded else 1
 
 

@@ -25,7 +25,7 @@ from bench.suite.rounds import Recorder
 from bench.suite.servers import Server
 from onceflight import Table
 
-# docs/benchmarks/services.md states these parameters.
+# docs/benchmarks.md states these parameters.
 STORES = ("postgres", "redis")
 ROUND_TRIP_SECONDS = 0.25
 THREAD_CONNECTIONS = 4

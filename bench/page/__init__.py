@@ -1,1 +1,1 @@
-"""Generates the tables and plots of the benchmark pages, and the README's headline figures, from the raw data."""
+"""Generates the tables of the benchmark page, and the README's headline figures, from the raw data."""

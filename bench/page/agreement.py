@@ -1,4 +1,4 @@
-"""Compares the ratios that the pages show for one run with a second run: python3 -m bench.page.agreement FIRST SECOND.
+"""Compares the ratios that the page shows for one run with a second run: python3 -m bench.page.agreement FIRST SECOND.
 
 Both arguments are copies of figures.jsonl. Each ratio keeps the peer that it has in the first run.
 """
@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from bench.page import blocks
@@ -21,23 +20,22 @@ TOLERANCE = 0.15
 
 def main(first: Path, second: Path) -> None:
     repeated = Data(results.read(second))
-    for title, shown in (("All pages", blocks.BLOCKS.values()), ("README", [blocks.headline])):
-        differences = []
-        for ratio in published_ratios(first, shown):
-            medians = (ratio.median, median_in(repeated, ratio))
-            differences.append((max(medians) / min(medians) - 1, *medians, ratio.name))
-        if not differences:
-            sys.exit(f"bench: {first} lacks ratios; pass the figures of a complete run")
-        for difference, before, after, name in sorted(differences):
-            print(f"{difference:7.1%}{before:9.3g}{after:9.3g}  {name}")
-        agreeing = sum(difference <= TOLERANCE for difference, *_ in differences)
-        print(f"{title}: {agreeing} of {len(differences)} ratios agree within {TOLERANCE:.0%}.\n")
+    differences = []
+    for ratio in published_ratios(first):
+        medians = (ratio.median, median_in(repeated, ratio))
+        differences.append((max(medians) / min(medians) - 1, *medians, ratio.name))
+    if not differences:
+        sys.exit(f"bench: {first} lacks ratios; pass the figures of a complete run")
+    for difference, before, after, name in sorted(differences):
+        print(f"{difference:7.1%}{before:9.3g}{after:9.3g}  {name}")
+    agreeing = sum(difference <= TOLERANCE for difference, *_ in differences)
+    print(f"{agreeing} of {len(differences)} ratios agree within {TOLERANCE:.0%}.")
 
 
-def published_ratios(path: Path, shown: Iterable[Callable[[Data], str]]) -> list[Ratio]:
-    """Returns each ratio once whose median appears in these blocks. Counts have one round, and would always agree."""
+def published_ratios(path: Path) -> list[Ratio]:
+    """Returns each ratio once whose median appears on the page. Counts have one round, and would always agree."""
     data = Data(results.read(path))
-    for block in shown:
+    for block in blocks.BLOCKS.values():
         block(data)
     return [ratio for ratio in data.ratios.values() if ratio.shows_median and len(ratio.rounds) > 1]
 

@@ -22,9 +22,9 @@ class Workspace:
         self.directory = self.cargo_target / ("quick" if quick else "full")
         self.built = self.directory / "built"
         self.manifest = self.built / "manifest.json"
-        self.previews = self.directory / "previews"
+        self.all_comparisons = self.directory / "comparisons.md"
         self.output = self.directory if quick else ROOT
-        self.data = self.output / "docs" / "benchmarks" / "figures.jsonl"
+        self.data = self.output / "bench" / "figures.jsonl"
 
     def command(self, *words: str) -> str:
         """Returns the command line that a user types to run a step."""

@@ -16,7 +16,7 @@ from bench.suite.relay import Relays, server_url
 from bench.suite.rounds import Contestant, Recorder, program
 from bench.suite.servers import Server
 
-# docs/benchmarks/services.md states these parameters.
+# docs/benchmarks.md states these parameters.
 STORES = ("postgres", "redis")
 ROUND_TRIP_SECONDS = 0.005
 RUST_CALLERS = (1, 256, 1024)
