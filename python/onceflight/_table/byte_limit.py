@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 import threading
 from math import inf
-from sys import getsizeof
 from typing import Any
 
 from .._values.sizes import ATOMS, BLOCK, NO_BLOCKS, Blocks, size_of
@@ -43,7 +42,7 @@ class ByteLimit:
         blocks = NO_BLOCKS
         size = None if self._weigher is None else self._weigher.weigh(value)
         if size is None:
-            size = getsizeof(value) if type(value) in ATOMS else BLOCK
+            size = value.__sizeof__() if type(value) in ATOMS else BLOCK
             if size >= BLOCK:
                 size, blocks = self._traverse(value, room)
         if size > room or (blocks and size + sum(blocks.values()) > room):

@@ -8,10 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 from .._builtins import complete_handle
 from .._native import DEFAULT, Request, quick
-from .._objects import PLAIN, Objects, Outcome, shareable
+from .._objects import Objects, Outcome, shareable
 from ..outcome import ASKED, Grant, Response
 from .error_ttl import failure_ttl_ms
-from .over_store import with_value
 from .protocol import CALL, NotCalled, Raised, Steps
 from .result_ttl import result_ttl_ms
 
@@ -58,22 +57,11 @@ def _share_with_options(caller: Caller, objects: Objects, grant: Grant, returned
             table._forget_response(caller.name, old)  # The flight goes on, so new callers follow it.
             del old
         ttl_ms = stated_ms or 0
-    share(objects, grant, returned, ttl_ms, caller.ttl_of is not None, caller.copies)
+    objects.complete(grant, returned, ttl_ms, caller.ttl_of is not None, caller.copies)
     if caller.renews:
         objects.make_room(0)
     if table._lacks_ttl and (caller.request is None or caller.request.ttl_ms == DEFAULT):
         table._warn_of_missing_ttl()
-
-
-def share(objects: Objects, grant: Grant, returned: Any, ttl_ms: int, has_own_ttl: bool, copies: bool) -> None:
-    """Completes a lead. ``has_own_ttl`` means that the request had another TTL."""
-    result = returned if type(returned) in PLAIN and not copies else shareable(returned, copies)
-    error = objects.complete(grant, result, ttl_ms, has_own_ttl)
-    if error is not None:
-        try:
-            raise with_value(error, returned)
-        finally:
-            del error, grant  # The traceback holds this frame.
 
 
 def share_error(objects: Objects, grant: Grant, raised: Raised, at_most_once: bool, request: Request | None) -> None:

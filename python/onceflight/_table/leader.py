@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -13,23 +12,27 @@ if TYPE_CHECKING:
 class Leader:
     """An entry of ``Core.leading``. Followers use it to detect deadlocks, and to log long waits."""
 
+    # ``Grant.start`` sets the attributes. A constructor would add a tenth to the time of a miss.
+    thread: int
+    """The ID of the only thread that can settle the lead, or 0."""
+    source: Any
+    """The function that the leader runs, or the code object that began the lead."""
+    since: float
+    """The start of the lead, by ``time.monotonic``."""
+    offset = -1
+    """The bytecode offset in that code object."""
+    task: asyncio.Task[Any] | None = None
+    """The only task that can settle the lead, if there is one."""
     lead_id = 0
-    """The native ID of the lead."""
+    """The native ID of a task's lead, with which another caller can abandon it."""
     is_settled = False
     """The mark that ``restore_leader`` sets."""
     followed: FollowedLead | None = None
     """The record of the waits for this lead, which its first follower adds."""
 
-    def __init__(self, thread: int, task: asyncio.Task[Any] | None, source: Any, offset: int = -1) -> None:
-        self.thread = thread
-        """The ID of the only thread that can settle the lead, or 0."""
+    def bind_to_task(self, task: asyncio.Task[Any], lead_id: int) -> None:
+        self.lead_id = lead_id  # This comes first, because another thread reads it once there is a task.
         self.task = task
-        """The only task that can settle the lead, if there is one."""
-        self.source = source
-        """The function that the leader runs, or the code object that began the lead."""
-        self.offset = offset
-        """The bytecode offset in that code object."""
-        self.since = monotonic()
 
 
 def restore_leader(leading: dict[bytes, Leader], name: bytes, own: Leader, popped: Leader | None) -> None:
