@@ -58,7 +58,10 @@ fn leader_of_an_evicted_key_leaves_no_message() {
             "abandon" => lead.abandon().unwrap(),
             "drop" => drop(lead),
             _ => {
-                assert_eq!(kind(lead.complete_for(response(500), Duration::ZERO)), ErrorKind::Stale);
+                assert_eq!(
+                    kind(lead.complete_for(response(500), Duration::ZERO)),
+                    ErrorKind::Stale
+                );
             }
         }
         assert_eq!(two.last_failure("k").unwrap(), None, "{settle}");
