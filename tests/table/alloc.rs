@@ -4,7 +4,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::time::Duration;
 
-use onceflight::{Begin, DedupTable, ErrorKind, TryBegin};
+use onceflight::{Begin, Builder, DedupTable, ErrorKind, TryBegin, Value};
 
 /// Wraps the system allocator and counts this thread's allocations.
 struct Counting;
@@ -12,6 +12,7 @@ struct Counting;
 thread_local! {
     static COUNT: Cell<usize> = const { Cell::new(0) };
     static LARGEST: Cell<usize> = const { Cell::new(0) };
+    static FREED: Cell<usize> = const { Cell::new(0) };
 }
 
 // SAFETY: Every call is forwarded to the system allocator unchanged. The cells are constants without a
@@ -25,6 +26,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        FREED.set(FREED.get() + 1);
         // SAFETY: The caller upholds the system allocator's contract.
         unsafe { System.dealloc(pointer, layout) }
     }
@@ -132,6 +134,41 @@ fn uncontended_flight_allocates_only_its_key() {
         other => panic!("{other:?}"),
     };
     assert_eq!((1, key.len()), allocations(cancelled));
+}
+
+/// Caches `count` results in each of three ways. Returns the number of allocations that remain, and
+/// the results' total weight.
+fn fill<V: Value + Clone>(builder: Builder<String, V>, value: &V, count: usize) -> (usize, u64) {
+    let table = builder.completed_ttl(Duration::from_secs(3600)).max_completed(3 * count).build();
+    FREED.set(0);
+    let (allocated, _) = allocations(|| {
+        for number in 0..count {
+            table.insert(&format!("inserted {number}"), value.clone()).unwrap();
+            table.run(&format!("plain {number}"), || value.clone()).unwrap();
+            let key = format!("with options {number}");
+            table.request(&key).ttl(Duration::from_secs(7200)).run(|| value.clone()).unwrap();
+        }
+    });
+    (allocated - FREED.get(), table.stats().completed_bytes)
+}
+
+/// The byte limit would not count such allocations.
+#[test]
+fn a_weigher_leaves_no_allocation_in_a_cached_result() {
+    const RESULTS: usize = 300;
+    const WEIGHT: usize = 10;
+
+    fn check<V: Value + Clone>(value: &V) {
+        let (plain, _) = fill(DedupTable::builder(), value, RESULTS);
+        let (weighed, weight) = fill(DedupTable::builder().weigher(|_, _| WEIGHT), value, RESULTS);
+        assert_eq!(weight, (3 * RESULTS * WEIGHT) as u64);
+        assert!(weighed < plain + RESULTS / 2, "{weighed} allocations instead of {plain}");
+    }
+
+    // The table stores the first type inline, and the second in an `Arc`.
+    #[cfg(target_pointer_width = "64")]
+    check(&1_u64);
+    check(&Ok::<u64, String>(1));
 }
 
 /// Returns a snapshot with a valid checksum in which the counts at `positions` are forged.
