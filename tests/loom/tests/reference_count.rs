@@ -31,6 +31,7 @@ mod table {
         #[allow(dead_code, reason = "response.rs only implements the trait")]
         pub trait StoredResponse {
             fn weight(&self) -> usize;
+            fn is_failure(&self) -> bool;
         }
     }
 }
