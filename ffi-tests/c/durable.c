@@ -478,6 +478,55 @@ static void forget_drops_a_response(void)
     onceflight_table_free(table);
 }
 
+/* Returns whether the table has a local copy of the key once a begin has confirmed its version. */
+static int has_local_copy(const onceflight_table *table, const char *key)
+{
+    onceflight_response *response = NULL;
+    int attempt, has_copy;
+    for (attempt = 0; attempt < 1000 && response == NULL; attempt++) {
+        CHECK(replays(table, key, 0, "old"));
+        CHECK(onceflight_get_local(table, (const uint8_t *)key, strlen(key), &response) >= 0);
+    }
+    has_copy = response != NULL && response_is(response, 0, "old");
+    onceflight_response_free(response);
+    return has_copy;
+}
+
+/* The scope keeps the other tests' calls of onceflight_forget from waiting. */
+static onceflight_table *opened_with_tier(const char *scope, uint64_t local_bytes)
+{
+    onceflight_options *options = onceflight_options_new();
+    onceflight_table *table = NULL;
+    EXPECT(ONCEFLIGHT_OK, onceflight_options_set_scope(options, (const uint8_t *)scope, strlen(scope)));
+    EXPECT(ONCEFLIGHT_OK, onceflight_options_set_local_bytes(options, local_bytes));
+    EXPECT(in_memory() ? ONCEFLIGHT_E_INVALID : ONCEFLIGHT_OK, open_with(options, &table));
+    onceflight_options_free(options);
+    return table;
+}
+
+static void invalidations_reach_the_local_tier_of_another_table(void)
+{
+    const char *scope = new_key();
+    const onceflight_slice keys[] = {{(const uint8_t *)"tea", 3}, {(const uint8_t *)"coffee", 6}};
+    onceflight_response *response = NULL;
+    onceflight_table *writer, *reader = opened_with_tier(scope, 1 << 20);
+    if (in_memory())
+        return;
+    writer = opened_with_tier(scope, 0);
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(writer, lead_of(writer, "tea"), 0, BYTES("old")));
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(writer, lead_of(writer, "coffee"), 0, BYTES("old")));
+    CHECK(has_local_copy(reader, "tea"));
+    EXPECT(ONCEFLIGHT_OK, onceflight_clear_local(writer));
+    EXPECT(ONCEFLIGHT_OK, onceflight_get_local(reader, BYTES("tea"), &response));
+    CHECK(has_local_copy(reader, "tea") && has_local_copy(reader, "coffee"));
+    EXPECT(ONCEFLIGHT_E_NULL, onceflight_forget_many(writer, NULL, 1));
+    EXPECT(ONCEFLIGHT_OK, onceflight_forget_many(writer, keys, 2));
+    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(reader, lead_of(reader, "tea")));
+    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(reader, lead_of(reader, "coffee")));
+    onceflight_table_free(reader);
+    onceflight_table_free(writer);
+}
+
 static void exceeded_limits_return_errors(void)
 {
     onceflight_table *table = opened_with(onceflight_options_set_max_in_flight, 1, onceflight_options_set_max_waiters, 1);
@@ -705,6 +754,7 @@ int main(int argc, char **argv)
     RUN(failure_yields_to_the_stale_response);
     RUN(replacement_with_a_failure_removes_the_stale_response);
     RUN(forget_drops_a_response);
+    RUN(invalidations_reach_the_local_tier_of_another_table);
     RUN(exceeded_limits_return_errors);
     RUN(waiting_for_own_lead_is_rejected);
     RUN(wait_cycle_fails_exactly_one_caller);

@@ -90,6 +90,18 @@ void scopes_separate_equal_keys()
         CHECK(Table::open(url, options, {}).run(key, [] { return "never made"; }).body() == "default");
 }
 
+void forget_many_takes_any_range_of_strings()
+{
+    const auto table = Table::open(url, Options().completed_ttl(1h).local_bytes(in_memory() ? 0 : 1 << 20), new_key());
+    const auto role = [&](const char *key) { return table.run(key, [] { return "price"; }).role(); };
+    CHECK(role("tea") == Role::led && role("coffee") == Role::led && role("sugar") == Role::led);
+    CHECK(role("tea") == Role::replayed && role("coffee") == Role::replayed);
+    table.forget_many({"tea", "coffee"});
+    CHECK(role("tea") == Role::led && role("coffee") == Role::led && role("sugar") == Role::replayed);
+    table.forget_many(std::vector<std::string>{"sugar"});
+    CHECK(role("sugar") == Role::led);
+}
+
 void scoped_table_has_its_options()
 {
     const auto table = Table::open(url, Options().max_key_len(4), "north");
@@ -381,6 +393,7 @@ int main(int argc, char **argv)
     url = argv[1];
     RUN(run_does_the_work_once);
     RUN(scopes_separate_equal_keys);
+    RUN(forget_many_takes_any_range_of_strings);
     RUN(scoped_table_has_its_options);
     RUN(store_rejects_object_before_work_runs);
     RUN(oversized_result_is_not_recomputed);

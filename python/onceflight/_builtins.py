@@ -40,6 +40,8 @@ find_key: Callable[[Pointer, bytes, object], int | bytes | None]
 queue_poll: Callable[[Pointer, Pointer], int]
 """``queue_next`` with a timeout of 0."""
 fresh_handle: Callable[[Pointer, bytes], int]
+local_data: Callable[[Pointer, bytes], bytes | None]
+"""``get_local``, which returns the bytes of a copy with the status 0, or else None."""
 begin_event: Callable[[Pointer, bytes, Pointer], int]
 begin_async: Callable[[Pointer, Pointer, Pointer, int, Pointer, Pointer], int]
 complete_handle: Callable[[Pointer, int, int, int, int], int]

@@ -28,7 +28,7 @@ PORTABLE = """
     test_refresh_arguments test_run test_run_many test_sessions test_settling test_sizes test_snapshots
     test_sqlite_file_locks test_sqlite_wal test_stale test_store test_store_aio test_store_records test_table
     test_typed_json test_unique_keys test_unshareable_results test_waits test_weigher test_wrappers test_wsgi
-    test_closed_loops test_collection test_handles test_builtins test_capi_handles
+    test_closed_loops test_collection test_handles test_builtins test_capi_handles test_store_local_tier
 """.split()
 
 

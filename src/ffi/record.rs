@@ -30,7 +30,8 @@ pub unsafe extern "C" fn onceflight_stored(
 ///
 /// If the key is in flight, its followers still receive the response, but that response is not
 /// cached. In memory, the next caller becomes a leader immediately. With a store, the next caller
-/// first waits for the current leader to finish.
+/// first waits for the current leader to finish. If any process has a local tier for the scope, this
+/// call takes a tenth of a second; see onceflight_options_set_local_bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_forget(
     table: *const onceflight_table,

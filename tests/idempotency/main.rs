@@ -29,6 +29,7 @@ mod hung_refreshes;
 mod invalidation;
 mod leases;
 mod limits;
+mod local_tier;
 mod logs;
 #[cfg(feature = "http")]
 mod notes;

@@ -257,6 +257,23 @@ fn stale_copies_do_not_wait_for_busy_workers() {
     assert_batches_serve_each_caller("redis", options().stale_for(LONG));
 }
 
+#[test]
+fn misses_of_a_local_tier_do_not_wait_for_busy_workers() {
+    within(MAX_WAIT / 2, || {
+        let setup = Setup::new("redis");
+        let table = setup.table(options().local_bytes(1 << 20));
+        // The claim of the tier's version must not take a worker's delay.
+        table.run("first", || page(0)).unwrap();
+        let _claims = setup.occupy_claims(&table);
+        let single_reads = setup.store.singles.begun(Operation::Read);
+        let leads: Vec<_> =
+            begin_all(&table).into_iter().map(|begun| lead(block_on(begun))).collect();
+        // Only the confirmations are single reads, and a batch makes at most one.
+        let confirmations = setup.store.singles.begun(Operation::Read) - single_reads;
+        assert!(confirmations < leads.len(), "{confirmations}");
+    });
+}
+
 /// A batch would hold the responses of all its callers in memory at once.
 #[test]
 fn large_response_is_left_to_a_single_claim() {

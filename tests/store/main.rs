@@ -54,6 +54,8 @@ mod flaky;
 mod harness;
 #[cfg(feature = "stores")]
 mod leader_connection;
+#[cfg(feature = "stores")]
+mod local_tier;
 #[cfg(all(feature = "stores", target_os = "linux", target_env = "gnu"))]
 mod name_servers;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]

@@ -89,11 +89,11 @@ impl Drop for Sentinel {
     }
 }
 
-#[test]
-fn replicated_records_survive_failover() {
-    let mut primary = Server::start(&[]);
+/// Starts a primary with two replicas, and three sentinels that know all of them.
+fn start_service() -> (Server, [Server; 2], [Sentinel; 3]) {
+    let primary = Server::start(&[]);
     let replica_of = format!("127.0.0.1 {}", primary.port);
-    let _replicas = [0, 1].map(|_| Server::start(&["--replicaof", &replica_of]));
+    let replicas = [0, 1].map(|_| Server::start(&["--replicaof", &replica_of]));
     let sentinels = [0, 1, 2].map(|_| Sentinel::of(&primary));
     for sentinel in &sentinels {
         eventually_slow("sentinels that know all", || {
@@ -103,6 +103,22 @@ fn replicated_records_survive_failover() {
             known.then_some(())
         });
     }
+    (primary, replicas, sentinels)
+}
+
+#[cfg(feature = "stores")]
+#[test]
+fn local_tier_serves_no_old_value_across_a_failover() {
+    const CHANGES: u64 = 16;
+    let (mut primary, _replicas, sentinels) = start_service();
+    let addresses = sentinels.each_ref().map(|sentinel| format!("127.0.0.1:{}", sentinel.port));
+    let url = format!("redis+sentinel://{}?service=shop&replicas=1", addresses.join(","));
+    crate::local_tier::race(&url, "shop", true, CHANGES, || primary.kill());
+}
+
+#[test]
+fn replicated_records_survive_failover() {
+    let (mut primary, _replicas, sentinels) = start_service();
     let [a, b, c] = sentinels.each_ref().map(|sentinel| sentinel.port);
     // The first address has no server.
     let closed = free_port();

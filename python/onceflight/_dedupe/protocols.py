@@ -5,7 +5,7 @@ mypy cannot infer the variance of a protocol whose methods are overloaded on ``s
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Coroutine, Iterable
 from typing import Any, Callable, Protocol, TypeVar, overload
 
 from typing_extensions import ParamSpec, Self
@@ -46,6 +46,15 @@ class Controls(Protocol[P, R_co]):  # type: ignore[misc]
     ) -> Coroutine[Any, Any, None]: ...
     @overload
     def forget(self, /, *args: P.args, **kwargs: P.kwargs) -> None: ...
+
+    @overload
+    def forget_many(self: Controls[Q, Untyped], calls: Iterable[tuple[Any, ...]], /) -> Any: ...
+    @overload
+    def forget_many(  # type: ignore[overload-overlap]
+        self: Controls[Q, Coroutine[Any, Any, Any] | AsyncIterator[Any]], calls: Iterable[tuple[Any, ...]], /
+    ) -> Coroutine[Any, Any, None]: ...
+    @overload
+    def forget_many(self, calls: Iterable[tuple[Any, ...]], /) -> None: ...
 
     @overload
     def renew(self: Controls[Q, Untyped], /, *args: Q.args, **kwargs: Q.kwargs) -> Any: ...

@@ -32,6 +32,10 @@ impl Counters {
         }
     }
 
+    pub fn count_replay(&self) {
+        increment(&self.replayed);
+    }
+
     pub fn count_lead(&self, attempt: u32, taken_over: bool) {
         increment(&self.leads);
         if taken_over {
