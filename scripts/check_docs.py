@@ -15,6 +15,9 @@ comment with only a file name, such as `# shop.py`.
 Comments, messages and tests cite the manual as docs/PAGE.md or docs/PAGE.md#HEADING. Each such page and heading must
 exist.
 
+The manual must stay short: the limits are below, in words as `wc -w` counts them. CONTRIBUTING.md says where a rare
+case belongs instead.
+
 DIR (target/release) must contain libonceflight.so and libonceflight.rlib. --links needs no build.
 """
 
@@ -61,6 +64,12 @@ COMPILERS = {"c": ["gcc", "-std=c11", *WARNINGS], "cpp": ["g++", "-std=c++17", *
 ALWAYS_RUN = {"c", "cpp", "python"}
 ATTEMPTS = 5  # Examples sleep to stand for slow work, so a loaded machine can change the order of their threads.
 TIMEOUT = 300  # seconds; an example that deadlocks must fail the check instead of blocking it
+
+MAX_PAGE_WORDS = 2_200
+MAX_MANUAL_WORDS = 48_000
+MAX_MANUAL_PAGES = 45
+# Readers look up single rows of these pages, so only the limit of the whole manual applies to them.
+LONG_PAGES = {"docs/benchmarks.md", "docs/upgrading.md"}
 
 
 class Example(NamedTuple):
@@ -251,11 +260,28 @@ def broken_citations(source: Path, text: str) -> Iterator[str]:
             yield f"{place(source, text, found.start())}: {found[0]} leads nowhere"
 
 
+def word_counts() -> dict[str, int]:
+    pages = sorted((ROOT / "docs").rglob("*.md"))
+    return {page.relative_to(ROOT).as_posix(): len(page.read_text(encoding="utf-8").split()) for page in pages}
+
+
+def exceeded_limits(words_by_page: dict[str, int]) -> Iterator[str]:
+    remedy = "move rare cases to the API documentation"
+    for page, words in words_by_page.items():
+        if words > MAX_PAGE_WORDS and page not in LONG_PAGES:
+            yield f"{page} has {words} words, and the limit is {MAX_PAGE_WORDS}: {remedy}"
+    total = sum(words_by_page.values())
+    if total > MAX_MANUAL_WORDS:
+        yield f"docs/ has {total} words, and the limit is {MAX_MANUAL_WORDS}: {remedy}"
+    if len(words_by_page) > MAX_MANUAL_PAGES:
+        yield f"docs/ has {len(words_by_page)} pages, and the limit is {MAX_MANUAL_PAGES}: merge pages on one subject"
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
     parser.add_argument("--lib-dir", type=Path, default=target / "release", help="where the built libraries are")
-    parser.add_argument("--links", action="store_true", help="check only links, paths and cited headings")
+    parser.add_argument("--links", action="store_true", help="check only links, citations and lengths")
     parser.add_argument("pages", nargs="*", type=Path, metavar="PAGE", help="all of them, if none is named")
     options = parser.parse_args()
     pages = [page.resolve() for page in options.pages] or PAGES
@@ -263,7 +289,7 @@ def main() -> int:
 
     linking_pages = pages if options.pages else sorted({*PAGES, *filter(Path.exists, site_pages())})
     faults = [link for page in linking_pages for link in broken_links(page)]
-    faults += [*unlisted_pages(), *missing_files()]
+    faults += [*unlisted_pages(), *missing_files(), *exceeded_limits(word_counts())]
     for source in tracked_files():
         faults += broken_citations(source, source.read_text(encoding="utf-8", errors="replace"))
     if options.links:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import unittest
 
-from check_docs import ROOT, broken_citations
+from check_docs import MAX_MANUAL_PAGES, MAX_MANUAL_WORDS, MAX_PAGE_WORDS, ROOT, broken_citations, exceeded_limits
 
 
 def citation_faults(text: str) -> list[str]:
@@ -23,6 +23,23 @@ class Citations(unittest.TestCase):
         for citation in ("MANUAL/missing.md", "MANUAL/sessions.md#missing", r"MANUAL/man\-page.md"):
             (fault,) = citation_faults(f"\nSee {citation}.")
             self.assertRegex(fault, r"^source\.rs:2: \S+ leads nowhere$")
+
+
+class Limits(unittest.TestCase):
+    def test_limits_the_words_of_a_page(self) -> None:
+        (fault,) = exceeded_limits({"full.md": MAX_PAGE_WORDS, "long.md": MAX_PAGE_WORDS + 1})
+        self.assertIn("long.md has", fault)
+
+    def test_limits_the_upgrade_guide_only_by_the_total(self) -> None:
+        self.assertEqual(list(exceeded_limits({"docs/upgrading.md": MAX_MANUAL_WORDS})), [])
+        (fault,) = exceeded_limits({"docs/upgrading.md": MAX_MANUAL_WORDS, "short.md": 1})
+        self.assertIn(f"docs/ has {MAX_MANUAL_WORDS + 1} words", fault)
+
+    def test_limits_the_number_of_pages(self) -> None:
+        pages = {f"{number}.md": 1 for number in range(MAX_MANUAL_PAGES)}
+        self.assertEqual(list(exceeded_limits(pages)), [])
+        (fault,) = exceeded_limits(pages | {"another.md": 1})
+        self.assertIn(f"docs/ has {MAX_MANUAL_PAGES + 1} pages", fault)
 
 
 if __name__ == "__main__":
