@@ -19,10 +19,17 @@ from bench.suite.parts import PARTS
 from bench.suite.workspace import LANG, ROOT, TARGET, Workspace
 
 # These map each required program to its Debian package.
-COMPILERS = {"gcc": "gcc", "g++": "g++", "readelf": "binutils"}
+C_TOOLS = {"gcc": "gcc", "readelf": "binutils"}
+COMPILERS = C_TOOLS | {"g++": "g++"}
 WRK = {"wrk": "wrk"}
 HTTP_TOOLS = {"nginx": "nginx-light"} | WRK
-TOOLS = {"followers": COMPILERS | WRK, "native": COMPILERS, "proxy": HTTP_TOOLS, "throughput": HTTP_TOOLS}
+TOOLS = {
+    "followers": COMPILERS | WRK,
+    "native": COMPILERS,
+    "tier": C_TOOLS,
+    "proxy": HTTP_TOOLS,
+    "throughput": HTTP_TOOLS,
+}
 C_COMPILER = ["gcc", "-std=c11", "-D_GNU_SOURCE"]
 C_FLAGS = ["-O2", "-Wall", "-Wextra"]
 ASIO_HEADER = Path("/usr/include/asio.hpp")
@@ -84,6 +91,8 @@ def run(workspace: Workspace, names: list[str], lib_dir: Path | None) -> None:
         execute("g++", "-std=c++20", LANG / "followers/callers.cpp", "-o", built / "callers", *native_flags(built))
     if product_parts & {"payments", "throughput", "overload"}:
         execute(*C_COMPILER, *C_FLAGS, ROOT / "bench/suite/relay.c", "-o", built / "relay")
+    if "tier" in names:
+        execute(*C_COMPILER, ROOT / "bench/shared_cache/hit.c", "-o", built / "hit", *native_flags(built))
     if "native" in names:
         compile_native(built)
     if "footprint" in names:

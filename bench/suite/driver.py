@@ -8,6 +8,7 @@ from pathlib import Path
 
 from bench.overload import contest as overload
 from bench.payments import load
+from bench.shared_cache import disk, tier, values
 from bench.suite import followers, footprint, job, languages, parts, proxy
 from bench.suite.rounds import Recorder
 from bench.suite.workspace import Workspace
@@ -21,6 +22,9 @@ PARTS = {
     "results": languages.python_results,
     "footprint": footprint.measure,
     "redis": languages.python_with_redis,
+    "tier": tier.measure,
+    "disk": disk.measure,
+    "values": values.measure,
     "job": job.measure,
     "proxy": proxy.measure,
     "payments": load.measure,
