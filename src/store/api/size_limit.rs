@@ -3,9 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::error::{Error, ErrorKind};
-use crate::store::Store;
-
 /// The state that a table shares with its limited store.
 #[cfg_attr(not(feature = "sqlite"), allow(dead_code, reason = "only SQLite reads the limit"))]
 pub(crate) struct SizeLimit {
@@ -35,25 +32,5 @@ impl SizeLimit {
     /// Returns the number of unexpired responses that the table's writes have evicted.
     pub fn evictions(&self) -> u64 {
         self.evictions.load(Ordering::Relaxed)
-    }
-
-    /// Returns the store for a table with this limit.
-    pub fn apply(
-        limit: Option<&Arc<Self>>,
-        store: Arc<dyn Store>,
-    ) -> Result<Arc<dyn Store>, Error> {
-        #[cfg(feature = "sqlite")]
-        if let Some(file) =
-            (&*store as &dyn std::any::Any).downcast_ref::<crate::store::SqliteStore>()
-            && let Some(limited) = file.for_table(limit)?
-        {
-            return Ok(Arc::new(limited));
-        }
-        if limit.is_none() {
-            return Ok(store);
-        }
-        let detail = "max_completed_bytes applies only to in-memory tables and to SQLite; remove \
-            the option, and limit the size of this store with completed_ttl";
-        Err(Error::new(ErrorKind::Invalid, detail))
     }
 }
