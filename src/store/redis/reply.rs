@@ -30,7 +30,7 @@ pub(super) fn claimed(key: &RecordKey, reply: Value) -> Result<Claimed, Error> {
             checkpoint: fields.bytes()?,
             taken_over: fields.next()?,
         }),
-        "completed" => Claimed::Completed(fields.response()?),
+        "completed" => Claimed::Completed(fields.response_in_record()?),
         "in_progress" => Claimed::InProgress {
             epoch: fields.number()?,
             lease_left: fields.time(Duration::from_micros)?,
@@ -175,6 +175,14 @@ impl Fields {
         let body = self.bytes()?.ok_or_else(|| corrupt(self.id, "its response is missing"))?;
         Ok(Response::new(status, &body))
     }
+
+    /// Decodes a status, a whole record, and the length of the response at the end of that record.
+    fn response_in_record(&mut self) -> Result<Response, Error> {
+        let status = self.number()?;
+        let record = self.bytes()?.ok_or_else(|| corrupt(self.id, "its response is missing"))?;
+        let start = record.len().checked_sub(self.number()?).ok_or_else(|| unreadable(self.id))?;
+        Ok(Response::new(status, &record[start..]))
+    }
 }
 
 /// Decodes a reply that is a single value.
@@ -221,6 +229,7 @@ mod tests {
             Value::Array(vec![text("completed"), text("200"), Value::Nil]),
             Value::Array(vec![text("completed"), Value::Nil, text("body")]),
             Value::Array(vec![text("completed"), text("two"), text("body")]),
+            Value::Array(vec![text("completed"), one(), text("body"), Value::Int(5)]),
             Value::Array(vec![text("in_progress"), one(), Value::Int(-1)]),
             Value::Array(vec![text("other"), text("scope"), text("key")]),
             Value::Array(vec![text("?")]),
