@@ -276,7 +276,11 @@ class OverStore(Shared, unittest.TestCase):
         self.assertIsInstance(self.restored(KeyError("tea"), Exception), KeyError)
 
     def test_a_restored_exception_is_cached_by_the_function_around_it(self):
-        self.assertIsInstance(self.restored(self.restored(TimeoutError(), OSError), OSError), TimeoutError)
+        inner = self.restored(TimeoutError("down"), OSError)
+        outer = self.restored(inner, OSError)
+        self.assertIsInstance(outer, TimeoutError)
+        self.assertIs(type(outer), type(inner))
+        self.assertEqual(str(outer), "down")
 
     def test_a_caller_without_the_option_gets_callee_failed(self):
         here, there = self.tables()

@@ -56,7 +56,9 @@ def failure_ttl_ms(request: Request | None, grant: Grant, error: Exception) -> i
 
 def class_names(error: Exception) -> list[str]:
     """Returns the names that a cached failure's record has, closest class first."""
-    return [_name_of(kind) for kind in type(error).__mro__ if issubclass(kind, Exception)]
+    kinds = [kind for kind in type(error).__mro__ if issubclass(kind, Exception)]
+    # If the record named a restored class, each reader would derive another class from the last one.
+    return [_name_of(kind) for kind in kinds if kind.__module__ != __name__]
 
 
 def _name_of(kind: type) -> str:
