@@ -152,6 +152,16 @@ class LocalTier(Sqlite, unittest.TestCase):
         for table in (self.reader, Table(completed_ttl=LONG)):
             asyncio.run(check(table))
 
+    def test_forget_many_shows_where_a_method_needs_its_instance(self):
+        class Shop:
+            @dedupe(self.writer, scope="price", ttl=LONG, key=lambda self, sku: sku)
+            def price(self, sku):
+                return 350
+
+        with self.assertRaises(TypeError) as raised:
+            Shop().price.forget_many([("tea",)])
+        self.assertIn("obj.price.forget_many([(obj, ...)])", str(raised.exception))
+
     def test_mistakes_are_rejected(self):
         self.assertRaisesRegex(TypeError, "list of keys", self.writer.forget_many, "tea")
         self.assertRaisesRegex(TypeError, "tuple", self.prices(self.writer).forget_many, ["tea"])
