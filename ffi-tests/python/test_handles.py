@@ -1,5 +1,6 @@
 """The library decides how long the objects of an in-memory table live, also if a call is interrupted."""
 
+import asyncio
 import gc
 import math
 import os
@@ -155,3 +156,30 @@ def test_many_finalizers_that_use_the_table_do_not_nest():
         table.run(key, Tidy)
     table.clear()
     assert (len(depths), len(set(depths))) == (20, 1)
+
+
+def test_batch_frees_an_uncached_result_that_it_has_followed():
+    table = Table()
+    alive = weakref.WeakSet()
+
+    async def main():
+        has_joined = asyncio.Event()
+
+        async def load_one():
+            await has_joined.wait()
+            value = Value()
+            alive.add(value)
+            return value
+
+        async def load_others(keys):
+            has_joined.set()
+            await leader
+            return keys
+
+        leader = asyncio.ensure_future(table.aio.run("followed", load_one))
+        await asyncio.sleep(0)
+        await table.aio.run_many(["followed", "other"], load_others)
+
+    asyncio.run(main())
+    gc.collect()
+    assert len(alive) == 0

@@ -88,8 +88,6 @@ class _Settlement:
 class Batch(Handle):
     """A native batch. Its methods take a lock, because a cancelled task may close the batch while a thread uses it."""
 
-    _free = lib.batch_free
-
     def __init__(self, runs: list[Run]) -> None:
         self.runs = runs
         self.lock = threading.Lock()
@@ -102,6 +100,10 @@ class Batch(Handle):
         self.core = runs[0].step.grant.core
         requests = (Request * len(runs))(*(run.step.request for run in runs))
         self.code: int = quick.batch_new(self.core.pointer, requests, len(runs), self._adopt())
+
+    def _free(self, pointer: int) -> None:
+        lib.batch_free(pointer)
+        self.core.release_objects()  # The batch has held the responses of the keys that it followed.
 
     def next(self, timeout_ms: int) -> int:
         call = _calls.batch_next
@@ -171,3 +173,4 @@ class Batch(Handle):
             cell = self.__dict__.pop("_cell", None)
             if cell is not None:
                 _calls.batch_free(cell.value)
+        self.core.release_objects()
