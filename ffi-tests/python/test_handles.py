@@ -15,6 +15,7 @@ import pytest
 
 import onceflight
 from onceflight import Table, Unknown, dedupe
+from onceflight._objects import Objects
 
 LONG = 3600
 PACKAGE = os.path.dirname(onceflight.__file__)
@@ -183,3 +184,35 @@ def test_batch_frees_an_uncached_result_that_it_has_followed():
     asyncio.run(main())
     gc.collect()
     assert len(alive) == 0
+
+
+def call_with_thread_switch(call, function, other_thread):
+    """Calls ``other_thread`` when the call enters this function, where Python may switch threads."""
+
+    def switch(frame, event, _):
+        if event == "call" and frame.f_code is function.__code__:
+            sys.setprofile(None)
+            other_thread()
+
+    try:
+        sys.setprofile(switch)
+        return call()
+    finally:
+        sys.setprofile(None)
+
+
+# After a fork in C, as in uWSGI, the first thread that notices it resets the table while the others are running.
+
+
+def test_result_is_found_if_another_thread_resets_the_table_during_the_call():
+    table = Table(completed_ttl=LONG)
+    value = call_with_thread_switch(lambda: table.run("k", Value), Table._take, table._start_in_child)
+    assert table.run("k", Value) is value
+
+
+def test_results_are_freed_if_another_thread_calls_during_the_reset():
+    table = Table(completed_ttl=LONG)
+    call_with_thread_switch(table._start_in_child, Objects.__init__, lambda: table.get("early"))
+    value = weakref.ref(table.run("k", Value))
+    table.forget("k")
+    assert value() is None
