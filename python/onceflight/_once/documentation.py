@@ -119,7 +119,8 @@ The page ends in one of these ways:
   repeatable or has called ``provider_key``, and a key that a redirect or ``Onceflight-Keep`` has released.
 
 For the second and third case, onceflight records the status, but neither the view's page nor the form. The record ends
-after an hour, after a shorter ``keep_for``, or when another request takes the same key or lock.
+after an hour, after a shorter ``keep_for``, or when another request takes the same key or lock. It blocks nothing.
+Once it has ended, the page says "You may have been charged".
 """
 
 
