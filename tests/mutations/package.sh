@@ -167,4 +167,4 @@ mutate stale-private-response-is-shared \
 mutate explicit-key-ignores-the-method-and-url \
     client_cases.py::Duplicates::test_explicit_key_applies_to_each_url_separately \
     _client/attempts.py 's/\(explicit_key, call\.method, call\.url\)/explicit_key/'
-mutate asgi-saves-fall-behind test_asgi_saves.py::Saves::test_saves_keep_up_with_claims asgi.py 's/THREADS = 16/THREADS = 8/'
+mutate asgi-saves-fall-behind test_asgi_saves.py::Saves::test_saves_keep_up_with_claims asgi.py 's/THREADS = 32/THREADS = 8/'
