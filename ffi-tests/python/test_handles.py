@@ -70,6 +70,7 @@ def is_in_finalizer(frame):
     return False
 
 
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # An interrupt may precede its start.
 @pytest.mark.parametrize("options", [{"at_most_once": True}, {"max_completed": 5}, {"max_completed_bytes": 30_000}])
 def test_interrupts_neither_repeat_work_nor_leak(options):
     rng = random.Random(1)
