@@ -18,7 +18,8 @@ use crate::table::internal::lead_id;
 /// Unless `destroy` is NULL, `destroy(object)` is called exactly once, when the last reference to
 /// the response is released. The call may happen on any thread. When the TTL expires, it may happen
 /// on one of the library's threads. onceflight_table_close_wait waits for a destructor that is
-/// running on such a thread. `exit` and the end of `main` also wait for it, for up to 8 seconds.
+/// running on such a thread. `exit` and the end of `main` also wait for it, for up to 8 seconds,
+/// except on Windows.
 /// The shared library (the *plugin*) that contains `destroy` stays loaded; see
 /// onceflight_keep_loaded.
 ///

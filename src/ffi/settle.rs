@@ -28,6 +28,9 @@ const _: () = assert!(ONCEFLIGHT_STATUS_FAILED == Response::FAILED);
 ///
 /// The bytes are copied. The meaning of `status` is up to the program.
 ///
+/// In memory, a response that is cached or shared takes one allocation, and so does a key of more
+/// than 39 bytes. A replay allocates nothing.
+///
 /// @retval ONCEFLIGHT_E_STALE Another leader has taken over, so the response was not shared.
 /// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled. Complete it with fewer bytes, or
 /// call onceflight_complete_oversized. If you instead abandon the lead, decline it, or leave it
