@@ -6,7 +6,7 @@ dependencies=$(realpath "${1:?usage: core_files.sh LIBRARIES}")/libonceflight.d
 cd "$(dirname "$0")/.."
 
 # A file in a new folder fails the check until someone decides that the folder belongs to the core.
-core='^src/(asynchronous|ffi|fingerprint|platform|session|table)/'
+core='^src/(asynchronous|error|ffi|fingerprint|platform|session|table)/'
 core+='|^(build|capi/src/lib|src/(error|hash|lib|response))\.rs$'
 # These files of the tools are in the core's folders.
 tools='^src/ffi/(http/.*|(admin|file_locks|sql|sql_steps|backend/http|backend/store)\.rs)$'

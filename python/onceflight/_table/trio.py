@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from ctypes import byref
-from time import monotonic
 
 from .._common import fork
 from .._native import LEAD, PENDING, Queue, Request, check, quick
@@ -27,5 +26,5 @@ async def begin_in_trio(table: Base, name: bytes, request: Request) -> Begun:
                     await trio.lowlevel.wait_readable(queue.fd)
             code = grant.event.outcome
         if wait.end(code) == LEAD:
-            grant.enter(name, (0, None, monotonic(), None, 0))
+            grant.start(name, 0, None)
         return grant.outcome(check(code))
