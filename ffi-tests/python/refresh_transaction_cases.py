@@ -165,6 +165,15 @@ class Sqlalchemy(unittest.TestCase):
             session.add(Order(id=1, item=None))
             rate(lambda: session.query(Order).count())
 
+    def test_failed_flush_in_a_batch_raises_although_its_error_is_cached(self):
+        table = Table(completed_ttl=LONG, stale_for=LONG)
+        table.run("rate", lambda: STALE, ttl=0.001)
+        with orm.Session(self.engine("sqlite://")) as session, self.assertRaises(exc.IntegrityError), session.begin():
+            session.add(Order(id=1, item=None))
+            # The function is called once the result is stale.
+            while session.is_active:
+                table.run_many(["rate"], lambda _: [session.query(Order).count()], error_ttl={Exception: LONG})
+
     def test_error_that_spares_the_transaction_gives_the_stale_result(self):
         with orm.Session(self.engine("sqlite://")) as session, self.assertLogs("onceflight"):
             self.assertEqual(rate(lambda: session.execute(text("SELECT * FROM missing"))), STALE)

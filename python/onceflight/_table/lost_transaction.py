@@ -37,7 +37,7 @@ def call_refresh(refresh: Refresh, fn: Callable[[], Any]) -> Any:
     try:
         return _call_in_savepoints(fn)
     except Exception as error:
-        if _has_lost_transaction(error):
+        if has_lost_transaction(error):
             refresh.has_fallback = False
         raise
 
@@ -49,7 +49,7 @@ async def await_refresh(refresh: Refresh, fn: Callable[[], Awaitable[Any]]) -> A
     try:
         return await finished(fn)
     except Exception as error:
-        if _has_lost_transaction(error) or await _has_aborted_asyncpg(error):
+        if has_lost_transaction(error) or await has_aborted_asyncpg(error):
             refresh.has_fallback = False
         raise
 
@@ -79,7 +79,7 @@ def _is_in_error(driver_connection: Any) -> bool:
     return getattr(getattr(driver_connection, "info", None), "transaction_status", None) == POSTGRES_IN_ERROR
 
 
-def _has_lost_transaction(error: BaseException) -> bool:
+def has_lost_transaction(error: BaseException) -> bool:
     if any(map(_needs_rollback, open_connections())):
         return True
     return any(map(_implies_rollback, _chain(error))) or any(_is_lost(each, error) for each in _receivers(error))
@@ -123,7 +123,7 @@ def _belongs_to_work(connection: Any, error: BaseException) -> bool:
     return in_work and not any(is_local_of(frame) for frame, _ in callers)
 
 
-async def _has_aborted_asyncpg(error: BaseException) -> bool:
+async def has_aborted_asyncpg(error: BaseException) -> bool:
     """asyncpg reports only whether a transaction is open, so a query has to show whether it is usable."""
     for connection in set(map(_asyncpg_connection, _receivers(error))):
         if connection is None or connection.is_closed() or not connection.is_in_transaction():
