@@ -347,7 +347,7 @@ impl<S: Inner<B>, B: HttpBody> Service<Request<B>> for CoalesceService<S> {
         let write = Write::of(&self.registry, &identity, &request);
         let joins = identity.coalesces(method)
             && !request.headers().contains_key(UPGRADE)
-            && knows_original_uri::<B>();
+            && knows_original_uri::<S, B>(&request);
         if !joins {
             let future = self.inner.call(request.map(Body::passed));
             return Box::pin(async move { Ok(Write::end(write, future.await?.map(Body::passed))) });
