@@ -157,14 +157,19 @@ impl Model {
             old_hits: AtomicU64::new(0),
         });
         thread::scope(|scope| {
+            let mut threads = Vec::new();
             for (number, actor) in actors.iter().enumerate() {
                 let model = &model;
-                scope.spawn(move || {
+                threads.push(scope.spawn(move || {
                     ACTOR.set(Some((Arc::clone(model), number)));
                     let _end = EndOfActor(model, number);
                     model.wait_for_turn(number);
                     actor(model);
-                });
+                }));
+            }
+            // ThreadSanitizer sees a join, but not the synchronization at the end of a scope.
+            for thread in threads {
+                thread.join().unwrap();
             }
         });
         model
