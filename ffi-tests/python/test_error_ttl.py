@@ -1,7 +1,9 @@
 """Tests ``error_ttl`` in memory, and over a store that two tables share."""
 
 import asyncio
+import builtins
 import pickle
+import sys
 import tempfile
 import threading
 import time
@@ -119,6 +121,13 @@ class Shared:
         self.assertRaises(FileNotFoundError, by_run, here, failing(FileNotFoundError()), error_ttl)
         self.assertRaises(PermissionError, by_run, there, failing(PermissionError()), error_ttl)
         self.assertRaises(PermissionError, by_run, here, lambda: 350, error_ttl)
+
+    def test_stop_iteration_keeps_its_class(self):
+        here, there = self.tables()
+        error_ttl = {Exception: HOUR}
+        self.assertRaises(StopIteration, by_run, here, failing(StopIteration()), error_ttl)
+        self.assertRaises(StopIteration, by_run, there, lambda: 350, error_ttl)
+        self.assertRaises(StopIteration, there.run_many, ["tea", "coffee"], list, error_ttl=error_ttl)
 
     def test_nothing_happened_is_cached_only_if_it_is_listed(self):
         here, there = self.tables()
@@ -271,6 +280,14 @@ class OverStore(Shared, unittest.TestCase):
         error = self.restored(Final("down"), OSError)
         self.assertIsInstance(error, ConnectionError)
         self.assertIn("Final: down", str(error))
+
+    @unittest.skipIf(sys.version_info < (3, 11), "exception groups are new in Python 3.11")
+    def test_a_group_is_restored_as_a_group(self):
+        group = builtins.ExceptionGroup
+        error = self.restored(group("both are down", [ConnectionError(), TimeoutError()]), group)
+        for each in (error, pickle.loads(pickle.dumps(error))):
+            self.assertIsNotNone(each.subgroup(CalleeFailed))
+            self.assertIn("both are down", traceback.format_exception(each)[0])
 
     def test_listing_exception_itself_restores_the_original_class(self):
         self.assertIsInstance(self.restored(KeyError("tea"), Exception), KeyError)

@@ -91,7 +91,9 @@ def _named_subclasses(kinds: Iterable[type], names: list[str]) -> Iterator[type]
 def _new_restored(base: type, text: str, original: str) -> CalleeFailed:
     """Creates the exception without its class's constructor, whose arguments are unknown."""
     builtin: Any = next(kind for kind in base.__mro__ if kind.__module__ == "builtins")
-    error = builtin.__new__(_restored_class(base))
+    # A group cannot be empty, and its own members are not stored.
+    arguments = (text, [CalleeFailed(text, original)]) if builtin.__name__.endswith("ExceptionGroup") else ()
+    error = builtin.__new__(_restored_class(base), *arguments)
     object.__setattr__(error, "args", (text,))
     vars(error)["kind"] = original
     return cast(CalleeFailed, error)
