@@ -40,6 +40,8 @@ class Session:
     def rollback(self):
         self.is_open = False
 
+    commit = rollback
+
 
 def report(holder, session):
     for line in range(3):
@@ -78,6 +80,21 @@ class Sessions(Sqlite, unittest.TestCase):
                 service.repository = repository
                 with self.subTest(repository):
                     self.assertEqual(next(service.threads()) == threading.get_ident(), type(repository) is not object)
+
+    def test_other_objects_with_similar_methods_leave_the_generator_in_the_background(self):
+        class Deployment:
+            commit = "HEAD"
+
+            def rollback(self):
+                pass
+
+        class KafkaProducer:
+            def abort_transaction(self):
+                pass
+
+        for argument in (Deployment(), KafkaProducer()):
+            with self.subTest(argument):
+                self.assertNotEqual(next(self.decorate(Table(), thread_ids)(argument)), threading.get_ident())
 
     def test_other_readers_do_not_continue_with_the_closed_session(self):
         for table, background in itertools.product((Table(completed_ttl=LONG), self.table()), (None, False)):

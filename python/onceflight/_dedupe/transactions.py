@@ -15,9 +15,10 @@ from .._values.sizes import ATOMS
 
 DEPTH = 2
 """The levels of attributes that are searched, as in ``self.repository.session``."""
-METHODS = ("rollback", "fetchone", "is_in_transaction", "abort_transaction")
-"""These identify a connection or session of the DB-API or an ORM, a cursor, asyncpg's connection and PyMongo's session.
-Engines and pools have none of them.
+INTERFACES = (("commit", "rollback"), ("fetchone",), ("is_in_transaction",), ("abort_transaction", "end_session"))
+"""The methods of a connection or session of the DB-API or an ORM, a cursor, asyncpg's connection and PyMongo's session.
+Engines and pools have none of them. A deployment may have only ``rollback``, and a Kafka producer only
+``abort_transaction``.
 """
 
 
@@ -32,8 +33,12 @@ def _has_session(values: Iterable[Any], depth: int) -> bool:
         kind = type(value)
         if kind in ATOMS:
             continue
-        if any(hasattr(kind, method) for method in METHODS):
+        if any(_implements(kind, methods) for methods in INTERFACES):
             return True
         if depth and _has_session(stored_attributes(value).values(), depth - 1):
             return True
     return False
+
+
+def _implements(kind: type, methods: tuple[str, ...]) -> bool:
+    return all(callable(getattr(kind, method, None)) for method in methods)
