@@ -4,15 +4,17 @@ import asyncio
 import functools
 import hashlib
 import itertools
+import threading
 import unittest
 from pathlib import Path
 from unittest import mock
 
 from pydantic import BaseModel, Secret, SecretBytes, SecretStr
 
-from onceflight import Mismatch, Unknown, dedupe
+from onceflight import Mismatch, StoreFailed, Unknown, dedupe
 
 from stores import Sqlite
+from support import PATIENCE
 
 LONG = 3600
 LOGIN = SecretStr("sk-live-3")
@@ -103,6 +105,27 @@ class Secrets(Sqlite, unittest.TestCase):
                 return await balance(LOGIN)
 
         self.assertEqual(asyncio.run(main()), 350)
+
+    def test_timeout_limits_the_lookup_in_a_silent_store(self):
+        async def fetch(login):
+            return 350
+
+        table, may_respond = self.table(), threading.Event()
+        self.addCleanup(may_respond.set)
+        table.look_up = lambda key: may_respond.wait(PATIENCE) and None
+        with mock.patch("onceflight._dedupe.secret_keys.GRACE_MS", 0):
+            balance = self.decorate(counter(), table, timeout=0.01)
+            self.assertRaisesRegex(StoreFailed, "timeout", balance, LOGIN)
+            balance = self.decorate(fetch, table, timeout=0.01)
+            self.assertRaisesRegex(StoreFailed, "timeout", asyncio.run, balance(LOGIN))
+
+    def test_lookup_with_a_timeout_passes_on_its_result_and_its_error(self):
+        table = self.table(store_timeout=LONG)
+        table.run(OLD_DEFAULT_KEY, lambda: "old")
+        balance = self.decorate(counter(), table, timeout=PATIENCE)
+        self.assertEqual([balance(LOGIN), balance(SecretStr("sk-live-4"))], ["old", 0])
+        with mock.patch.object(table, "look_up", side_effect=StoreFailed("refused")):
+            self.assertRaisesRegex(StoreFailed, "refused", balance, LOGIN)
 
     def test_record_of_an_earlier_release_is_used_until_it_is_replaced(self):
         table = self.table()
