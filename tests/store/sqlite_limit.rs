@@ -131,6 +131,29 @@ fn cache_evicts_only_cached_responses() {
     running.complete(small()).unwrap();
 }
 
+#[test]
+fn recovery_of_a_blocked_key_is_never_evicted() {
+    let world = World::new(&SQLITE);
+    let cache = open(&world, bounded());
+    let fail = || Err::<Response, _>("timed out");
+    let paid = || Response::new(200, b"paid");
+    for key in ["payment", "second recovery"] {
+        cache.request(key).at_most_once().try_run(fail).unwrap_err();
+    }
+    cache.request("second recovery").recover().try_run(fail).unwrap_err();
+    cache.try_run("cached", fail).unwrap_err();
+    for key in ["payment", "second recovery", "cached"] {
+        assert_eq!(cache.request(key).ttl(LONG).recover().run(paid).unwrap().role, Role::Led);
+    }
+
+    fill(&cache);
+    assert!(!has(&cache, "cached"), "this key was never blocked");
+    for key in ["payment", "second recovery"] {
+        let retry = cache.request(key).at_most_once().run(paid).unwrap();
+        assert_eq!(retry.role, Role::Replayed, "{key}");
+    }
+}
+
 #[cfg(feature = "http")]
 #[test]
 fn http_responses_are_never_evicted() {
