@@ -3,7 +3,7 @@
 
 use std::thread;
 
-use onceflight::store::{Claimed, RecordKey, Settled, Store};
+use onceflight::store::{Claimed, RecordKey, Settled, Store, Transaction as _};
 
 use super::{Shop, Transaction, add_order, begin};
 use crate::harness::*;
@@ -51,6 +51,23 @@ fn second_caller_leads_after_rollback() {
     let second = second_claim_during(&shop, |tx| tx.rollback().expect("a rollback"));
     assert!(matches!(second, Claimed::Lead(grant) if grant.attempt == 1));
     assert_eq!(shop.orders(), 0);
+}
+
+#[test]
+fn only_the_application_counts_as_a_writer() {
+    let shop = Shop::new();
+    let mut sql = shop.connect();
+    let mut earlier = begin(&mut sql);
+    add_order(&mut earlier);
+    earlier.commit().expect("a commit");
+
+    let mut tx = begin(&mut sql);
+    let first = claim();
+    led(&first, shop.store.claim_in(&mut tx, &key(), &first).expect("a claim"));
+    let mark = tx.mark_writes().expect("a reply");
+    assert_eq!(tx.has_written_since(mark), Ok(false));
+    add_order(&mut tx);
+    assert_eq!(tx.has_written_since(mark), Ok(true));
 }
 
 /// Simulates a commit that waits for a replica, during which plain reads don't see the row.

@@ -63,6 +63,10 @@ impl From<Keep> for Verdict {
 /// the others mean that the request was rejected before its work began.
 const ROLLED_BACK: [u16; 10] = [401, 403, 404, 405, 408, 412, 421, 425, 428, 429];
 
+/// The statuses that release the key although the transaction commits a write. The rows record a
+/// declined attempt, and the client tries again at once, for example with another card.
+const DECLINED: [u16; 3] = [402, 409, 422];
+
 impl Rules {
     pub fn verdict(&self, response: &AppResponse<'_>) -> Verdict {
         let mut verdict = response.by_header().unwrap_or_else(|| self.by_status(response).into());
@@ -114,6 +118,22 @@ impl Rules {
         let had_no_effect =
             response.requests_retry(status) || ROLLED_BACK.contains(&status.as_u16());
         is_kept || (self.keep)(status) == Keep::usual(status) && !had_no_effect
+    }
+
+    /// Returns whether a response that [commits](Self::commits) may release its key only if the
+    /// handler has written nothing. A handler may book a payment, and then turn a failed email into
+    /// a 400, or redirect with a 307.
+    pub fn may_follow_payment(&self, response: &AppResponse<'_>) -> bool {
+        let status = response.status;
+        if self.verdict(response).keep != Keep::NothingHappened {
+            return false;
+        }
+        if !status.is_redirection() {
+            return status.is_client_error() && !DECLINED.contains(&status.as_u16());
+        }
+        // With this status, only a redirect to a login releases the key.
+        self.by_status(&AppResponse { status: StatusCode::SEE_OTHER, ..*response })
+            == Keep::Response
     }
 }
 

@@ -13,6 +13,7 @@ use crate::http::outcome::settlement::SettleLead;
 use crate::http::problem::Problem;
 use crate::http::record::NOT_KEPT;
 use crate::http::request::{Recipient, remove_keep_header};
+use crate::http::rules::Keep;
 use crate::idempotency::{BeginIn, LeadIn, RefusedIn, Uncommitted};
 use crate::response::Response as StoredResponse;
 use crate::store::Transaction;
@@ -24,12 +25,14 @@ impl Idempotency {
     /// | the handler's response | the transaction | the key |
     /// |-|-|-|
     /// | is stored: [`Keep::Response`](crate::http::Keep::Response) | commits | replays it |
-    /// | is another 3xx, or a 4xx such as 402, 409 or 422 | commits | is released |
+    /// | is 402, 409, 422 or a redirect to a login | commits | is released |
+    /// | is another 3xx or 4xx, such as 307 or 400 | commits | replays it if the handler has written, and is otherwise released |
     /// | is a 200 for a GraphQL or JSON-RPC call that failed during execution | commits | is blocked for its TTL, or released with `at_most_once(false)` |
     /// | is 401, 403, 404, 405, 408, 412, 421, 425, 428, 429 or a 5xx, or the handler panics | is rolled back | is unchanged; the next waiting request is executed |
     ///
     /// With `Onceflight-Keep: yes`, any response is stored. With `Retry-After`, any 4xx rolls the
-    /// transaction back.
+    /// transaction back. A write that changes no row or is undone may count too. On MySQL, detecting
+    /// writes costs each execution a round trip.
     ///
     /// A handler therefore reports a failure by its status. If the record's write or the commit
     /// fails, the client gets [`CommitFailed`](Problem::CommitFailed), and the next request with the
@@ -91,17 +94,33 @@ impl Idempotency {
         request.extensions_mut().insert(Execution::in_transaction(&keyed.key, &lead));
         let method = request.method().clone();
         let to = &keyed.request.recipient;
+        let mark = match tx.mark_writes() {
+            Ok(mark) => mark,
+            Err(error) => {
+                drop(tx);
+                return self.refuse_with_error(to, &Problem::of(&error), error);
+            }
+        };
         let response = handler(request, &mut tx);
-        let (commits, settlement) =
-            self.with_app_response(Some(keyed), &response, whole_content(&response), |it| {
-                (self.rules.commits(it), self.rules.settlement(it))
-            });
-        if !commits {
+        let content = whole_content(&response);
+        let settlement = self.with_app_response(Some(keyed), &response, content, |app_response| {
+            if !self.rules.commits(app_response) {
+                return None;
+            }
+            // After an error, writing the record fails too, unless the transaction can still commit.
+            if self.rules.may_follow_payment(app_response)
+                && tx.has_written_since(mark).unwrap_or(true)
+            {
+                app_response.known = Some(Keep::Response);
+            }
+            Some(self.rules.settlement(app_response))
+        });
+        let Some(settlement) = settlement else {
             // The transaction must be rolled back before the lead is dropped, because dropping the
             // lead lets the next follower claim the key.
             drop(tx);
             return self.first_with(to.is_proxy.then_some(NO), &method, response);
-        }
+        };
         let is_at_most_once = self.on_doubt() == OnDoubt::AtMostOnce;
         let unknown = is_at_most_once.then(|| self.rules.unknown_record());
         let mut tx_lead = TransactionLead { lead: Some(lead), tx: &mut tx, written: None, unknown };

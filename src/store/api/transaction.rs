@@ -60,6 +60,20 @@ pub trait Transaction: Sized {
         Err(ErrorKind::Invalid.into())
     }
 
+    /// Returns a number with which [`has_written_since`](Self::has_written_since) can tell the
+    /// application's writes from earlier ones, such as that of the claim.
+    fn mark_writes(&mut self) -> Result<u64, Error> {
+        Ok(0)
+    }
+
+    /// Returns whether the application may have written rows since `mark` was taken.
+    ///
+    /// An HTTP server stores a 400 or a 307 that follows a write, instead of releasing its key. The
+    /// default implementation returns `false`, so that a retry is executed again.
+    fn has_written_since(&mut self, _mark: u64) -> Result<bool, Error> {
+        Ok(false)
+    }
+
     /// Returns an error if the transaction can no longer commit. This check is only needed for a
     /// driver whose commit does not report such a failure.
     fn check(&mut self) -> Result<(), Error> {

@@ -188,6 +188,20 @@ impl crate::store::Transaction for Transaction<'_> {
 
     crate::store::api::transaction::impl_settle_methods!();
 
+    /// Counts the session's writing statements, including those of routines. The counters of rows
+    /// would include the temporary tables of a mere query.
+    fn mark_writes(&mut self) -> Result<u64, Error> {
+        const WRITING_STATEMENTS: &str = "SHOW SESSION STATUS WHERE variable_name IN
+            ('Com_insert', 'Com_insert_select', 'Com_replace', 'Com_replace_select', 'Com_load',
+             'Com_update', 'Com_update_multi', 'Com_delete', 'Com_delete_multi')";
+        let add = |total: u64, (_name, count): (String, u64)| total + count;
+        self.query_fold(WRITING_STATEMENTS, 0, add).map_err(|error| explain("mysql", error))
+    }
+
+    fn has_written_since(&mut self, mark: u64) -> Result<bool, Error> {
+        Ok(self.mark_writes()? != mark)
+    }
+
     /// COMMIT succeeds even if the server has already rolled the transaction back. A savepoint
     /// detects that case, because releasing the savepoint fails outside a transaction.
     fn commit(mut self) -> Result<(), Error> {

@@ -136,6 +136,16 @@ impl crate::store::Transaction for Transaction<'_> {
 
     crate::store::api::transaction::impl_settle_methods!();
 
+    /// A write locks its table until the transaction ends, so no request has to pay for a mark.
+    fn has_written_since(&mut self, _mark: u64) -> Result<bool, Error> {
+        const WRITTEN_TABLE: &str =
+            "SELECT 1 FROM pg_locks JOIN pg_class ON pg_class.oid = relation
+            WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock'
+                AND relkind IN ('r', 'p', 'f') AND relname !~ '^onceflight_' LIMIT 1";
+        let tables = self.query_typed(WRITTEN_TABLE, &[]);
+        Ok(!tables.map_err(|error| fault::explain("postgres", error))?.is_empty())
+    }
+
     /// Detects an aborted transaction, in which the server rejects every statement. A COMMIT would
     /// roll such a transaction back, and the driver would report success.
     fn check(&mut self) -> Result<(), Error> {

@@ -24,6 +24,14 @@ impl Transaction for rusqlite::Transaction<'_> {
 
     crate::store::api::transaction::impl_settle_methods!();
 
+    fn mark_writes(&mut self) -> Result<u64, Error> {
+        Ok(self.total_changes())
+    }
+
+    fn has_written_since(&mut self, mark: u64) -> Result<bool, Error> {
+        Ok(self.total_changes() != mark)
+    }
+
     fn commit(self) -> Result<(), Error> {
         rusqlite::Transaction::commit(self).map_err(|error| {
             Error::store(format!("the commit failed: {error}; begin again with the same key"))
