@@ -301,9 +301,7 @@ impl Proxy {
     /// Returns the resident memory in bytes.
     #[cfg(target_os = "linux")]
     pub fn resident(&self) -> usize {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-        line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() * 1024
+        resident(&self.child)
     }
 
     /// Kills the proxy, to simulate a crash.
@@ -337,6 +335,14 @@ impl Drop for Proxy {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Returns the resident memory of a process in bytes.
+#[cfg(target_os = "linux")]
+pub fn resident(process: &Child) -> usize {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", process.id())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+    line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() * 1024
 }
 
 fn sets_variable(command: &Command, variable: &str) -> bool {

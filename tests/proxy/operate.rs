@@ -371,6 +371,30 @@ fn truncated_list_is_reported() {
     assert!(!operate("inspect", &store, &["--path", "/", "--max", "3"]).1.contains("raise --max"));
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn listing_holds_one_large_response_at_a_time() {
+    use std::io::Read;
+
+    const RESPONSES: usize = 32;
+    const RESPONSE_LEN: usize = 3 << 20;
+    // The listing overflows its pipe, so the command can't exit before it has been measured.
+    const KEY_LEN: usize = 60_000;
+
+    let scratch = Scratch::new();
+    let store = scratch.store();
+    let table = onceflight::IdempotencyTable::open(&store).unwrap();
+    let response = onceflight::Response::new(0, &vec![0; RESPONSE_LEN]);
+    for number in 0..RESPONSES {
+        table.request(&format!("{number:0KEY_LEN$}")).run(|| response.clone()).unwrap();
+    }
+    let mut inspect = command(&["inspect", "--store", &store, "--scope", ""]).spawn().unwrap();
+    inspect.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    let resident = crate::harness::resident(&inspect);
+    assert!(inspect.wait_with_output().unwrap().status.success());
+    assert!(resident < RESPONSES * RESPONSE_LEN, "{resident}");
+}
+
 /// This happens with `onceflight inspect … | head`.
 #[test]
 fn closed_stdout_is_no_error() {

@@ -1,11 +1,12 @@
 //! The `inspect` command, which prints or lists records.
 
+use std::any::Any;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use onceflight::http::Problem;
-use onceflight::store::{Record, RecordKey, RecordState, Undecided};
+use onceflight::store::{Record, RecordKey, RecordState, SqliteStore, Undecided};
 use onceflight::{Error, Response};
 
 use super::args::InspectArgs;
@@ -18,7 +19,7 @@ use crate::time_format;
 /// Permanent results are stored with a TTL of 500 years, so any TTL above this one means "never".
 const PERMANENT: Duration = Duration::from_hours(400 * 365 * 24);
 
-/// The number of responses that a listing reads in one request, and thus holds in memory.
+/// The number of small responses that a listing reads in one request, and thus holds in memory.
 const RESPONSES_PER_READ: usize = 250;
 
 /// Prints the records of a key, or lists those of a scope.
@@ -108,16 +109,26 @@ fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Command
     for chunk in records.chunks(RESPONSES_PER_READ) {
         // The records are read in full, because a listing omits the response, and the response may
         // report an unknown outcome.
-        let keys: Vec<_> = chunk.iter().map(|record| &record.key).collect();
-        let mut batch =
-            selection.store.read_many(&keys, deadline()).unwrap_or_default().into_iter();
+        let mut batch = read_small(selection, chunk).into_iter();
         for record in chunk {
-            let whole = batch.next().map_or_else(|| selection.read(&record.key), Ok)?;
+            let whole = batch.next().flatten().map_or_else(|| selection.read(&record.key), Ok)?;
             let state = state(selection, whole.as_ref().unwrap_or(record))?;
             writeln!(out, "{}\t{state}", selector.display_key(&record.key))?;
         }
     }
     Ok(if records.is_empty() { report_not_found(selection) } else { ExitCode::SUCCESS })
+}
+
+/// Reads the small ones of these records in one round trip. The caller reads the others one at a
+/// time, because together they could exhaust the memory.
+#[allow(clippy::option_option, reason = "the store distinguishes an omitted record from none")]
+fn read_small(selection: &Selection, records: &[Record]) -> Vec<Option<Option<Record>>> {
+    // SQLite has no round trips to save, and omits no record from a batch.
+    if (&*selection.store as &dyn Any).is::<SqliteStore>() {
+        return Vec::new();
+    }
+    let keys: Vec<_> = records.iter().map(|record| &record.key).collect();
+    selection.store.read_small(&keys, deadline()).unwrap_or_default()
 }
 
 /// Lists the keys whose outcome is unknown, as flags for `evict`.
