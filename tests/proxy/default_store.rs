@@ -103,6 +103,18 @@ fn restarted_proxy_still_issues_client_ids() {
 }
 
 #[test]
+fn restart_does_not_wait_for_the_write_lock() {
+    let shop = shop("tea");
+    let state = temp_dir();
+    let store = logged_store(&start(state.path(), &shop.url, &[]));
+    let writer = rusqlite::Connection::open(store.strip_prefix("sqlite:").unwrap()).unwrap();
+    writer.execute_batch("BEGIN IMMEDIATE").unwrap();
+    let proxy = start(state.path(), &shop.url, &[]);
+    let line = proxy.wait_for(|line| line.contains("is locked") || line.contains(&store));
+    assert!(line.contains("keys are kept in the default store"), "{line}");
+}
+
+#[test]
 fn each_backend_has_its_own_keys() {
     let state = temp_dir();
     let shops = [shop("tea"), shop("coffee")];

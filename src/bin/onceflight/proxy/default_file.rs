@@ -22,6 +22,8 @@ use rusqlite::{Connection, OpenFlags};
 
 use crate::state_directory;
 
+const FIND_COMMON_END: &str = "SELECT 1 FROM onceflight_meta WHERE name = 'last common epoch'";
+
 const END_COMMON_RECORDS: &str = "INSERT OR IGNORE INTO onceflight_meta
     SELECT 'last common epoch', ifnull(max(epoch), 0) FROM onceflight_records";
 
@@ -54,7 +56,7 @@ pub fn open(
     }
     let table = table.over(Arc::new(SqliteStore::open(&url)?.bounded(max_bytes)))?;
     if host.is_none()
-        && let Err(error) = connect(&common).and_then(|file| file.execute(END_COMMON_RECORDS, []))
+        && let Err(error) = end_common_records(&common)
     {
         log::warn!(
             "until this proxy is restarted, a new one with --backend-host would copy its keys: \
@@ -62,6 +64,16 @@ pub fn open(
         );
     }
     Ok((table, url))
+}
+
+/// Names the last common record, unless an earlier start has done so.
+fn end_common_records(common: &Path) -> rusqlite::Result<()> {
+    let file = connect(common)?;
+    // Even an ignored insert waits for the write lock, and the proxy serves no page meanwhile.
+    if !file.prepare(FIND_COMMON_END)?.exists([])? {
+        file.execute(END_COMMON_RECORDS, [])?;
+    }
+    Ok(())
 }
 
 /// Creates the file `own` with the common records, unless it exists or there are none.
