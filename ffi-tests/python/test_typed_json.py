@@ -15,7 +15,7 @@ from collections import Counter, OrderedDict, deque, namedtuple
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from fractions import Fraction
-from pathlib import Path, PureWindowsPath
+from pathlib import Path, PurePosixPath, PureWindowsPath
 from typing import Generic, List, NamedTuple, TypeVar
 from unittest import mock
 from uuid import UUID
@@ -481,11 +481,12 @@ class Exact(unittest.TestCase):
         instant = Instant(2026, 1, 1)
         self.assertEqual(typed_json.loads(typed_json.dumps(instant)), datetime(2026, 1, 1))
         instant.nanoseconds = 5
+        foreign_path = PurePosixPath if isinstance(Path(), PureWindowsPath) else PureWindowsPath
         for value in (
             instant,
             time(12, tzinfo=ZoneInfo("Europe/Berlin")),
             Form(tag=["a", "b"]),
-            PureWindowsPath("c:/a"),
+            foreign_path("c:/a"),
         ):
             with self.assertRaisesRegex(TypeError, "can't write"):
                 typed_json.dumps(value)
