@@ -68,7 +68,7 @@ class Wheel(unittest.TestCase):
             self.check([python, "-m", "pip", "uninstall", "-qy", "setuptools", "wheel"], environment)
             self.check([python, "-m", "pip", "install", "-q", "--no-index", "--no-deps", wheel], environment)
             out = self.check([python, "-c", PROGRAM], environment, cwd=folder)
-            self.assertEqual(out, "works 0.2.0\n")
+            self.assertEqual(out, "works 0.3.0\n")
 
     def test_it_has_the_tag_of_the_interpreter_that_builds_it(self):
         with tempfile.TemporaryDirectory() as folder:

@@ -7,7 +7,7 @@ import os
 from ctypes import c_char_p
 from pathlib import Path
 
-VERSION = "0.2.0"  # The package and its library are released together.
+VERSION = "0.3.0"  # The package and its library are released together.
 
 
 def _find() -> str:
