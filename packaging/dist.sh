@@ -15,8 +15,9 @@ dist=$built/dist
 host=$(rustc --print host-tuple)
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
 max_program_bytes=15000000
-# Fat LTO keeps the program within that limit. It takes longer, so builds from source use thin LTO.
+# Fat LTO and a single codegen unit keep the program within that limit. Builds from source use settings that take less time.
 export CARGO_PROFILE_RELEASE_LTO=fat
+single_unit=(--config profile.release.package.onceflight.codegen-units=1)
 oldest_glibc=2.28
 tools=$built/zig
 work=$(mktemp -d)
@@ -61,7 +62,7 @@ release() (
     fi
     build=("$tools/bin/cargo-zigbuild" zigbuild --locked --profile "$profile" --target "$zig_target")
 
-    "${build[@]}" --features cli --bin onceflight
+    "${build[@]}" "${single_unit[@]}" --features cli --bin onceflight
     mkdir -p "$work/$name/bin"
     "${CROSS_COMPILE}strip" -o "$work/$name/bin/onceflight" "$from/onceflight"
     size=$(stat -c %s "$work/$name/bin/onceflight")

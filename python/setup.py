@@ -50,6 +50,8 @@ def library(notices: Path) -> Path:
         raise SystemExit("onceflight is built from Rust source, and there is no cargo: install Rust (https://rustup.rs)")
     build = ["cargo", "build", "--release", "--package", "onceflight-c", "--message-format=json-render-diagnostics"]
     build += ["--config", "packaging/libraries.toml"]
+    # Several units use all cores. The few nanoseconds that they add to a call matter only in C and C++.
+    build += ["--config", "profile.release.package.onceflight.codegen-units=16"]
     # In a source distribution, Cargo must remove the tests' dependencies from the lock file.
     if root == HERE.parent:
         build.append("--locked")

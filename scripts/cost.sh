@@ -26,7 +26,8 @@ trap 'rm -rf "$work"' EXIT
 
 # The library has its own directory, so that it doesn't replace a full build in target/release.
 core_target=${CARGO_TARGET_DIR:-target}/cost-core
-cargo build --locked --release --package onceflight-c --no-default-features --target-dir "$core_target"
+cargo build --config packaging/libraries.toml --locked --release --package onceflight-c --no-default-features \
+    --target-dir "$core_target"
 cp "$core_target/release/libonceflight.so" "$work/libonceflight.so.1"
 g++ -std=c++17 -O2 -Wall -Wextra -Werror -pthread -Iinclude tests/cost/cpp.cpp "$work/libonceflight.so.1" \
     -Wl,-rpath,"$work" -o "$work/cpp"

@@ -32,6 +32,7 @@ TOOLS = {
 }
 C_COMPILER = ["gcc", "-std=c11", "-D_GNU_SOURCE"]
 C_FLAGS = ["-O2", "-Wall", "-Wextra"]
+C_PACKAGE = ["--config", "packaging/libraries.toml", "--package", "onceflight-c", "--no-default-features"]
 ASIO_HEADER = Path("/usr/include/asio.hpp")
 GO_PATH = Path("/usr/share/gocode")
 PROGRAMS = ["libonceflight.so", "onceflight", "bench", "followers", "throughput"]
@@ -74,13 +75,12 @@ def run(workspace: Workspace, names: list[str], lib_dir: Path | None) -> None:
         execute(*cargo, *crate, "--target-dir", workspace.cargo_target)
         shutil.copy(workspace.cargo_target / profile / "examples" / example, built)
     if omits_stores:
-        package = ["--package", "onceflight-c", "--no-default-features", "--features", "http"]
-        execute(*cargo, *package, "--target-dir", workspace.cargo_target / "without-stores")
+        execute(*cargo, *C_PACKAGE, "--features", "http", "--target-dir", workspace.cargo_target / "without-stores")
         lib_dir = workspace.cargo_target / "without-stores" / profile
     if product_parts:
         # These are the arguments of `make lib` and `make package`, so that Cargo reuses their results.
         if lib_dir is None:
-            execute(*cargo, "--package", "onceflight-c", "--no-default-features", "--features", "full")
+            execute(*cargo, *C_PACKAGE, "--features", "full")
         shutil.copy((lib_dir or TARGET / profile) / "libonceflight.so", built)
         if product_parts & {"job", "proxy", "throughput", "overload"}:
             if lib_dir is None:
