@@ -1,8 +1,9 @@
-"""The file in which a proxy without `--store` keeps its keys. Its name is derived from `--backend`."""
+"""The file in which a proxy without `--store` keeps its keys. Its name is derived from its backend."""
 
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import threading
 import unittest
@@ -22,6 +23,8 @@ BACKEND = f"unix:/proc/self/cwd/{SOCKET}"
 BACKEND_HOST = ["--backend-host", "shop.internal"]
 ORDERS = {uuid(0): [], "7": [], uuid(1): BACKEND_HOST, "8": BACKEND_HOST}
 """Maps each key to the flags of the proxy that received it."""
+FIXTURES = ["default_file", "backend_host_file"]
+"""One for each file, in the order of their creation. Up to 0.2.0, there was only the first."""
 
 
 @contextmanager
@@ -46,21 +49,36 @@ def proxy(state_home: str, label: bytes, flags: list[str]) -> Iterator[Proxy]:
 def write(release: str) -> None:
     with closing(Sqlite()) as store:
         state_home = store.directory.name
+        paths: list[Path] = []
         for key, flags in ORDERS.items():
             with proxy(state_home, b"old", flags) as old:
                 assert old.order(key, ADA) == "201 old"
-        [path] = Path(state_home).rglob("*.db")
-        store.path = str(path)
-        store.save(f"{release}/default_file", path=str(path.relative_to(state_home)))
+            paths += [path for path in Path(state_home).rglob("*.db") if path not in paths]
+        for name, path in zip(FIXTURES, paths):
+            store.path = str(path)
+            store.save(f"{release}/{name}", path=str(path.relative_to(state_home)))
+
+
+def load(state_home: str, fixture: str) -> None:
+    with closing(Sqlite()) as store:
+        path = Path(state_home, store.load(fixture)["path"])
+        path.parent.mkdir(exist_ok=True)
+        shutil.move(store.path, path)
 
 
 class DefaultFile(unittest.TestCase):
     def test_orders_are_replayed_with_and_without_a_backend_host(self) -> None:
-        with closing(Sqlite()) as store:
-            state_home = store.directory.name
-            path = Path(state_home, store.load("9efe570/default_file")["path"])
-            path.parent.mkdir()
-            Path(store.path).rename(path)
+        with TemporaryDirectory() as state_home:
+            load(state_home, "9efe570/default_file")
             for key, flags in ORDERS.items():
                 with self.subTest(key), proxy(state_home, b"new", flags) as new:
                     self.assertEqual(new.order(key, ADA), "201 old")
+
+    def test_orders_are_replayed_only_from_the_file_of_their_backend_host(self) -> None:
+        with TemporaryDirectory() as state_home:
+            for name in FIXTURES:
+                load(state_home, f"d346592/{name}")
+            for flags in ([], BACKEND_HOST, ["--backend-host", "other.internal"]):
+                with self.subTest(flags), proxy(state_home, b"new", flags) as new:
+                    for key, first_flags in ORDERS.items():
+                        self.assertEqual(new.order(key, ADA), "201 old" if flags == first_flags else "201 new")

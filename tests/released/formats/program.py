@@ -32,6 +32,9 @@ RANDOM_KEYS = ["6f1c0a5293be4d07a1c40e5b7d28f936", "6F1C0A5293BE4D07A1C40E5B7D28
 """Two UUIDs without hyphens, and a ULID."""
 RANDOM_KEY_SENDERS = [([], ADA), ([], LOGIN), ([], {}), (SESSION, {"Cookie": "sid=bob; theme=dark"})]
 """The proxy's flags and the caller's headers for each order with one of those keys."""
+GATEWAY_USER = "X-Forwarded-User"
+THROUGH_A_GATEWAY = {"16": {}, "17": {"Authorization": "Bearer gateway"}}
+"""Maps each key to the credentials that the gateway sends for all of its users."""
 MARKER_SCOPE = b"\0onceflight: formats"
 
 
@@ -188,6 +191,12 @@ def write_orders_with_random_keys(store: Sqlite) -> None:
                 assert old.order(key, caller) == f"201 #{number:02}"
 
 
+def write_orders_through_a_gateway(store: Sqlite) -> None:
+    with proxy(store, b"old") as old:
+        for key, credentials in THROUGH_A_GATEWAY.items():
+            assert old.order(key, {**credentials, GATEWAY_USER: "ada"}) == "201 old"
+
+
 def markers(store: Sqlite) -> list[tuple[bytes, bytes]]:
     """Returns the ID and the key of the record which says that the store was empty at its first request."""
     with closing(sqlite3.connect(store.path)) as database:
@@ -207,6 +216,8 @@ def write(release: str) -> None:
         if release == "9efe570":
             write_orders_with_random_keys(store)
             assert markers(store)
+        if release == "d346592":
+            write_orders_through_a_gateway(store)
         store.save(f"{release}/proxy", client_id=client_id)
     if release != "d6d4f8b":  # It had no command `run`.
         with closing(Sqlite()) as store:
@@ -328,6 +339,10 @@ class JobsOf4992602(JobsOf82f168f):
 
 class JobsOf9efe570(JobsOf82f168f):
     fixture = "9efe570/jobs"
+
+
+class JobsOfD346592(JobsOf82f168f):
+    fixture = "d346592/jobs"
 
 
 class Orders(Case):
@@ -483,6 +498,18 @@ class OrdersOf9efe570(OrdersOfCcb6520):
             with proxy(self.store, b"new", *flags) as new:
                 for key in RANDOM_KEYS:
                     self.assertEqual(new.order(key, caller), f"201 #{number:02}")
+
+
+class OrdersOfD346592(OrdersOfCcb6520):
+    """That release added the gateway's headers to its marks."""
+
+    fixture = "d346592/proxy"
+
+    def test_order_through_a_gateway_is_replayed_to_its_user_alone(self) -> None:
+        with proxy(self.store, b"new") as new:
+            for key, credentials in THROUGH_A_GATEWAY.items():
+                self.assertEqual(new.order(key, {**credentials, GATEWAY_USER: "ada"}), "201 old")
+                self.assertEqual(new.order(key, {**credentials, GATEWAY_USER: "bob"}), "409 carried-out")
 
 
 class OrdersOfD6d4f8b(Orders):

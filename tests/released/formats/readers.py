@@ -111,3 +111,7 @@ class ReadersOf4992602(Readers):
 
 class ReadersOf9efe570(Readers):
     fixture = "9efe570/readers"
+
+
+class ReadersOfD346592(Readers):
+    fixture = "d346592/readers"

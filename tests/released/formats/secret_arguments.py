@@ -1,4 +1,4 @@
-"""The default keys of `@dedupe` calls with Pydantic's secret types, which contain the secrets in plain text."""
+"""The default keys of `@dedupe` calls with Pydantic's secret types, as plain text and as digests."""
 
 from __future__ import annotations
 
@@ -48,10 +48,14 @@ def write(release: str) -> None:
 
 
 class SecretArguments(unittest.TestCase):
+    """That release stored the secrets in plain text."""
+
+    fixture = "9efe570/secret_arguments"
+
     def setUp(self) -> None:
         store = Sqlite()
         self.addCleanup(store.close)
-        store.load("9efe570/secret_arguments")
+        store.load(self.fixture)
         table = Table(store.url)
         self.addCleanup(table.close)
         self.balance = balances(table, "new")
@@ -65,3 +69,7 @@ class SecretArguments(unittest.TestCase):
         for argument in ARGUMENTS:
             self.balance.forget(argument)
             self.assertEqual(self.balance(argument), "new")
+
+
+class Digests(SecretArguments):
+    fixture = "d346592/secret_arguments"
