@@ -20,10 +20,16 @@ VERSION_AGE = 1
 FILE_LIMIT = 256 << 10
 TILE = "x" * 10_000
 TILES_ABOVE_LIMIT = 2 * FILE_LIMIT // len(TILE)
+STALE_COPIES = "SELECT epoch FROM onceflight_records WHERE keep = -1"
 
 
 def refuse() -> NoReturn:
     raise ConnectionRefusedError("the upstream is down")
+
+
+def column(store: Sqlite, query: str) -> list[object]:
+    with closing(sqlite3.connect(store.path)) as database:
+        return [value for (value,) in database.execute(query)]
 
 
 def write_failure_and_version(url: str) -> None:
@@ -49,9 +55,7 @@ def write(release: str) -> None:
             store.save(f"{release}/caches")
     with closing(Sqlite()) as store:
         in_child(partial(write_limited_file, store.url))
-        with closing(sqlite3.connect(store.path)) as database:
-            marks = {keep for (keep,) in database.execute("SELECT keep FROM onceflight_records WHERE keep < 0")}
-        assert len(marks) > 1, marks
+        assert column(store, STALE_COPIES)
         assert "onceflight_records_evictable" in store.dump()
         store.save(f"{release}/limited_file")
 
@@ -79,6 +83,15 @@ class Checks:
 
 class InSqlite(Checks, unittest.TestCase):
     kind = Sqlite
+    store: Sqlite
+
+    def test_forget_ends_the_stored_version(self) -> None:
+        # The version is the fixture's first record. An abandoned lead has a negative `lease_until`.
+        is_ended = "SELECT lease_until < 0 FROM onceflight_records WHERE epoch = 1"
+        self.assertEqual(column(self.store, is_ended), [False])
+        with Table(self.store.url) as table:
+            table.forget("price")
+        self.assertEqual(column(self.store, is_ended), [True])
 
 
 class InPostgres(Checks, unittest.TestCase):
@@ -104,4 +117,4 @@ class LimitedFile(unittest.TestCase):
                     table.run(number, lambda: TILE)
                 self.assertEqual(table.run("unmarked", executed), "old")
                 self.assertEqual(table.run("marked", lambda: "new"), "new")
-                self.assertEqual(table.run("with a stale copy", lambda: "new", stale_for=DAY), "new")
+                self.assertEqual(column(store, STALE_COPIES), [])
