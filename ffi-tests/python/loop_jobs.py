@@ -41,6 +41,9 @@ class Job:
 
     def collect(self):
         self.tasks.clear()
+        if isinstance(self.loop, asyncio.BaseEventLoop) and self.loop.is_closed():
+            # If `call_soon_threadsafe` overlaps with `close`, its callback stays queued for as long as the loop exists.
+            self.loop._ready.clear()
         gc.collect()
 
 
