@@ -5,7 +5,7 @@ mod blocking;
 
 use std::sync::Arc;
 use std::sync::mpsc;
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use onceflight::asynchronous::{OwnedBegin, StoreBegin, StoreLead};
@@ -448,32 +448,20 @@ fn failed_completion_returns_the_lead_and_response() {
 /// timeout.
 #[test]
 fn hung_store_fails_all_queued_callers_together() {
-    const STORE_TIMEOUT: Duration = Duration::from_millis(200);
-    const WORKERS: u128 = 16;
     let store = Flaky::over(&MemoryStore::new());
-    let table = idempotency::Builder::default().store_timeout(STORE_TIMEOUT);
+    let table = idempotency::Builder::default().store_timeout(Duration::from_millis(200));
     let table = table.over(store.clone()).unwrap();
     store.freeze();
-
-    let start = Instant::now();
-    let mut begins = Vec::new();
-    for n in 0..200 {
-        let mut begin = Box::pin(table.request(&format!("{n}")).begin_async());
-        match begin.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Pending => begins.push(begin),
-            Poll::Ready(begun) => assert_eq!(begun.unwrap_err().kind(), ErrorKind::Store),
+    run(async {
+        let begins = (0..200).map(|n| spawn(table.request(&format!("{n}")).begin_async()));
+        for begun in begins.collect::<Vec<_>>() {
+            assert_eq!(begun.await.unwrap().unwrap_err().kind(), ErrorKind::Store);
         }
-    }
-    let arrivals = start.elapsed();
-    for begin in begins {
-        assert_eq!(pollster::block_on(begin).unwrap_err().kind(), ErrorKind::Store);
-    }
-
-    // A worker takes one caller for each timeout, until the last arrival has waited for that long.
-    // The table withdraws the unanswered claims in the background.
-    let batches = 2 + arrivals.as_millis() / STORE_TIMEOUT.as_millis();
+    });
+    // At most two batches of 16 reach the store. The table withdraws the unanswered claims in the
+    // background.
     let store_calls = store.begun(Operation::Claim) + store.begun(Operation::Read);
-    assert!(store_calls as u128 <= batches * WORKERS, "{store_calls} calls in {arrivals:?}");
+    assert!(store_calls <= 32, "{store_calls}");
 }
 
 /// The panic reaches the task, as it would reach a thread that called the store directly.
