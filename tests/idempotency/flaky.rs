@@ -101,6 +101,8 @@ struct State {
     begun: HashMap<Operation, usize>,
     ended: HashMap<Operation, usize>,
     deadlines: HashMap<Operation, Vec<Instant>>,
+    /// The records of all claims and reads so far.
+    records: HashMap<Operation, Vec<RecordId>>,
     /// The faults for the next calls, one each.
     next: HashMap<Operation, VecDeque<Fault>>,
     /// The fault for all later calls.
@@ -138,6 +140,12 @@ impl Flaky {
     /// Returns the deadlines of all calls so far.
     pub fn deadlines(&self, operation: Operation) -> Vec<Instant> {
         self.state().deadlines.get(&operation).cloned().unwrap_or_default()
+    }
+
+    /// Returns the records of all claims so far, or of all reads.
+    #[allow(dead_code, reason = "for tests/layers")]
+    pub fn records(&self, operation: Operation) -> Vec<RecordId> {
+        self.state().records.get(&operation).cloned().unwrap_or_default()
     }
 
     /// Returns the number of calls that this thread has made to any `Flaky` store.
@@ -393,6 +401,7 @@ impl News for FlakyListener {
 
 impl Store for Flaky {
     fn claim(&self, key: &RecordKey, claim: &Claim<'_>, at: Instant) -> Result<Claimed, Error> {
+        self.state().records.entry(Operation::Claim).or_default().push(key.id());
         self.call(Operation::Claim, at, |store| {
             if matches!(*self.commit.lock(), Commit::Twice) {
                 *self.commit.lock() = Commit::Immediate;
@@ -468,6 +477,7 @@ impl Store for Flaky {
     }
 
     fn read(&self, key: &RecordKey, at: Instant) -> Result<Option<Record>, Error> {
+        self.state().records.entry(Operation::Read).or_default().push(key.id());
         self.call(Operation::Read, at, |store| store.read(key, at))
     }
 

@@ -458,9 +458,12 @@ fn hung_store_fails_all_queued_callers_together() {
             assert_eq!(begun.await.unwrap().unwrap_err().kind(), ErrorKind::Store);
         }
     });
-    // At most two batches of 16 reach the store. The table withdraws the unanswered claims in the
-    // background.
-    let store_calls = store.begun(Operation::Claim) + store.begun(Operation::Read);
+    // At most two batches of 16 reach the store, and a caller reads first once the store has failed.
+    // The read of a claimed key is no caller's: the table cancels that claim in the background.
+    let claims = store.records(Operation::Claim);
+    let reads = store.records(Operation::Read);
+    let first_reads = reads.iter().filter(|record| !claims.contains(record)).count();
+    let store_calls = claims.len() + first_reads;
     assert!(store_calls <= 32, "{store_calls}");
 }
 
